@@ -2,8 +2,8 @@
 
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * The programs on a backend of L4 services. accept_packet decapsulates packets to its VIPs, returns the
- * segments of connections that this host lacks, and answers the queries of nodes (search.h). watch_reply
+ * The programs that run on a backend of L4 services. accept_packet decapsulates packets addressed to the backend's
+ * VIPs, sends segments of unknown connections back to the node, and answers the nodes' queries (search.h). watch_reply
  * lowers the MSS, so that segments fit into a tunnel.
  *
  * They run in traffic control, because many drivers take the link down to attach an XDP program.
@@ -29,7 +29,7 @@ INLINE int load_packet(struct __sk_buff *skb, struct headers *h)
 	return (skb->protocol == be16(ETH_P_IP) || skb->protocol == be16(ETH_P_IPV6)) && load_ip(skb, h, L3);
 }
 
-/* Returns the service of a node at a port of a VIP, if its backends reply directly; or 0. */
+/* Returns the number of the service at this TCP port of a VIP if its backends reply directly, and 0 otherwise. */
 INLINE __u32 direct_service_at(struct vip *vip, __be16 port)
 {
 	const __u64 served = served_at(vip, port, IPPROTO_TCP);
@@ -37,7 +37,10 @@ INLINE __u32 direct_service_at(struct vip *vip, __be16 port)
 	return served == NOT_SERVED ? 0 : direct_service(served);
 }
 
-/* Whether this source may send tunnel packets: it is in --from, or on a node another node or backend. */
+/*
+ * Whether this source may send tunnel packets. It must be listed in --from or, if this host is a node, be another node
+ * or a backend.
+ */
 __attribute__((noinline)) int is_trusted(struct address *a)
 {
 	struct source_key key = { .bits = 128 };
@@ -51,7 +54,10 @@ __attribute__((noinline)) int is_trusted(struct address *a)
 	return (s && s->flags & SOURCE_TRUSTED) || bpf_map_lookup_elem(&peer_index, &key.address) || bpf_map_lookup_elem(&hosts, &host);
 }
 
-/* On a node, the XDP program has already searched for the packets that no other node sent. */
+/*
+ * Whether a node sent this frame. If this host is itself a node, its XDP program has already searched for all other
+ * packets.
+ */
 INLINE int is_from_node(struct __sk_buff *skb, const struct agent *agent)
 {
 	__u8 mac[ETH_ALEN];
@@ -84,7 +90,7 @@ int accept_packet(struct __sk_buff *skb)
 	return check_segment(skb, &h, &ends);
 }
 
-/* Whether the packet is a tunnel with a packet to a VIP. Otherwise protocol is QUERY_ASK for a query. */
+/* Whether the packet encapsulates a packet to a VIP. If not, and the packet is a query, *protocol is set to QUERY_ASK. */
 INLINE int find_inner(struct __sk_buff *skb, const struct headers *h, __u32 *offset, __u8 *protocol)
 {
 	struct { struct udphdr udp; struct gue gue; } gue;
@@ -112,7 +118,7 @@ INLINE int find_inner(struct __sk_buff *skb, const struct headers *h, __u32 *off
 	return find_vip(&to) != NULL;
 }
 
-/* Removes the bytes between the Ethernet header and the offset. A change of the IP version adds or removes 20. */
+/* Removes the bytes between the Ethernet header and offset. Changing the IP version already adds or removes 20 bytes. */
 INLINE int decapsulate(struct __sk_buff *skb, __u32 offset, int v4)
 {
 	const int difference = sizeof(struct ipv6hdr) - sizeof(struct iphdr);
@@ -153,7 +159,7 @@ INLINE int load_segment(struct __sk_buff *skb, struct headers *h, struct segment
 	return 1;
 }
 
-/* Sends a message to the MAC address from which its frame came. The frame has room for all its headers. */
+/* Sends a message back to the MAC address that the frame came from. The frame must already have room for the headers. */
 __attribute__((noinline)) int send_message(struct __sk_buff *skb, struct query *q, struct tunnel_ends *ends, __u32 port)
 {
 	struct { struct macs macs; __be16 type; } eth;
@@ -194,7 +200,10 @@ __attribute__((noinline)) int check_segment(struct __sk_buff *skb, struct header
 	vip = find_vip(&q.segment.dst);
 	if (agent->role == AGENT_ON_NODE && !(vip && direct_service_at(vip, q.segment.tcp.dest)))
 		return TC_NEXT;
-	/* The kernel cannot cut tunnel packets that GRO has merged. Their retransmission arrives alone. */
+	/*
+	 * The kernel cannot truncate tunnel packets that GRO has merged. They are dropped, and the retransmission arrives
+	 * unmerged.
+	 */
 	if ((skb->gso_size || skb->len > L3 + WHOLE_PACKET) && bpf_skb_change_tail(skb, L3 + CUT_PACKET, 0))
 		return drop(REASON_SEARCH_ENDED);
 	if (bpf_skb_adjust_room(skb, sizeof(q) + (ends ? envelope_size(is_ipv4(&ends->node)) : 0), BPF_ADJ_ROOM_MAC, 0))
@@ -225,7 +234,7 @@ SEC("tc")
 int watch_reply(struct __sk_buff *skb)
 {
 	const struct agent *agent = this_agent();
-	struct segment next;	/* that the client will send */
+	struct segment next;	/* the segment that the client will send next */
 	struct headers h;
 	struct vip *vip;
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * A node that misses the heartbeats of its peers sends beacons on the path of the clients: datagrams
- * to a port of a VIP that is not served (l4/beacons.go). They end here, before the firewall of the host.
+ * A node whose peers do not answer its heartbeats sends beacons along the clients' path. A beacon is a datagram to an
+ * unused port of a VIP (l4/beacons.go). This file consumes beacons before they reach the host's firewall.
  */
 #pragma once
 
@@ -15,7 +15,7 @@ struct beacon {
 /* The tokens that user space waits for. The value is 1 if a beacon has arrived. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, PEERS, BPF_F_NO_PREALLOC) beacons SEC(".maps");
 
-/* Returns the result for a datagram to a port that is not served. l4: the offset of its UDP header. */
+/* Returns the result for a datagram to a port that is not served. l4 is the offset of its UDP header. */
 __attribute__((noinline)) int to_closed_port(struct xdp_md *ctx, __u32 l4)
 {
 	const struct beacon *b = header_at(ctx, l4, sizeof(*b));

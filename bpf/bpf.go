@@ -1,11 +1,10 @@
-// Package bpf has the programs that run in the kernel. Forwarding there costs far less than in a process, and
+// Package bpf contains the programs that run in the kernel. Forwarding there costs far less than in a process, and
 // continues while lbd restarts. An XDP program steers packets between nodes, and an sk_lookup program selects the
-// listening socket of a new connection. Package l4 loads them from Spec, and writes their maps.
+// listening socket for each new connection. Package l4 loads the programs from Spec and writes their maps.
 //
-// The C sources are in this directory and begin with xdp.c. The compiled objects
-// and the bindings of datapath.c are committed, so a build needs no clang. A change
-// of a source needs make generate with clang 19; a test reports stale objects. Only
-// little-endian objects are built.
+// The C sources are in this directory; start reading at xdp.c. The compiled objects and the Go bindings for datapath.c
+// are committed, so building needs no clang. After changing a C source, run `make generate` with clang 19. A test
+// reports stale objects. Only little-endian objects are built.
 //
 // The types below mirror maps.h; a test compares sizes and offsets.
 //
@@ -44,13 +43,13 @@ const (
 	Neighbours = 8192
 )
 
-// PublishedFlows bounds the flows that all nodes of a cluster publish. The map has room for twice as many.
+// PublishedFlows limits the total number of pinned flows in a cluster. The map has room for twice as many.
 const PublishedFlows = 131072
 
-// RowPublished has the bits that mark a row with published flows.
+// RowPublished masks the bits that mark a row as having pinned flows.
 const RowPublished = 0xf << 28
 
-// PublishedBit returns the one of them that a flow sets, as published_bit in holder.h does.
+// PublishedBit returns the bit of RowPublished that a flow sets. It mirrors published_bit in holder.h.
 func PublishedBit(key uint64) uint64 { return 1 << (28 + key>>62) }
 
 // Self is the number of this node in its own maps. Number 0 means no node.
@@ -59,8 +58,8 @@ const Self = 1
 // TunnelPort is the UDP port of encapsulated packets.
 const TunnelPort = 6080
 
-// Bytes that a tunnel adds to a packet: with one owner in its list, and for each
-// further one.
+// Encapsulation overhead in bytes. Overhead applies to a packet that lists one owner, and each further owner adds
+// HopOverhead.
 const (
 	Overhead     = 40
 	HopOverhead  = 4
@@ -77,7 +76,7 @@ const (
 	NodeServes              // at least one slot is live on this node
 )
 
-// Node has the settings that apply to every packet.
+// Node holds the settings that apply to every packet.
 type Node struct {
 	Seed            [2]uint64
 	Address         Address
@@ -85,7 +84,7 @@ type Node struct {
 	View            [2]byte    // network order
 	Flags           uint8
 	OuterIP         uint8  // bytes of an outer IP header
-	ForwardLimit    uint32 // packets of unknown flows forwarded per CPU and tick; 0: no limit
+	ForwardLimit    uint32 // packets of unknown flows forwarded per CPU and tick; 0 means no limit
 	TransitionUntil uint64
 	ConvergingUntil uint64
 }
@@ -98,12 +97,12 @@ type Clock struct {
 
 // Flags of a Peer.
 const (
-	PeerBounce   = 1 << iota // XDP_TX works on the interface to it
-	PeerByKernel             // the interface to it accepts no frames from XDP: a bridge, a tunnel
-	PeerDown                 // no heartbeat: it gets no new connections
+	PeerBounce   = 1 << iota // XDP_TX works on the interface to the peer
+	PeerByKernel             // that interface, such as a bridge or tunnel, accepts no frames from XDP
+	PeerDown                 // the peer misses heartbeats and gets no new connections
 )
 
-// PeerTagged is a flag of a Peer: the interface to it is a VLAN with a Link.
+// PeerTagged is a Peer flag. It means that the interface to the peer is a VLAN, which a Link describes.
 const PeerTagged = 0x80
 
 // Peer is a node of the cluster and the path to it.
@@ -117,8 +116,8 @@ type Peer struct {
 	_          uint32
 }
 
-// ViewMismatch has the times at which packets of peers with another view than this
-// node's arrived: the first one of the current mismatch, and the last one.
+// ViewMismatch records when packets arrived from peers whose view differs from this node's. Since is the first such
+// packet of the current mismatch, and Last is the latest.
 type ViewMismatch struct {
 	Since, Last uint64 // monotonic ns
 	View        [2]byte
@@ -137,12 +136,13 @@ const (
 	ServedRecentlyWithdrawn             // was withdrawn until recently: connections may be at the failover owner
 )
 
-// Served has served ports of a VIP. Entries do not overlap, except the last ones, which may have all ports from 0 on.
+// Served is a range of ports that a VIP serves. Ranges do not overlap, except that the last entries may be catch-alls
+// that start at port 0.
 type Served struct {
 	Port     [2]byte // network order
 	Protocol uint8
 	Flags    uint8
-	Service  uint16 // 0: the workers
+	Service  uint16 // service number; 0 means that the workers serve the port
 	More     uint16 // further ports after Port
 }
 
@@ -150,8 +150,8 @@ type Served struct {
 // addresses only.
 const VIPFragments = 1
 
-// VIP is a VIP address with its ports: the first Ports entries of Port are in use.
-// AnyTCP and AnyUDP are served ports for fragments, which have none.
+// VIP lists the ports of a VIP address. The first Ports entries of Port are in use. Later fragments carry no port, so
+// they are treated as addressed to AnyTCP or AnyUDP, each of which is a served port.
 type VIP struct {
 	Ports  uint16
 	Flags  uint16
@@ -162,7 +162,7 @@ type VIP struct {
 
 // PathMTU is the MTU that a router reported for the path to a peer.
 type PathMTU struct {
-	At  uint64 // monotonic ns; 0: no report
+	At  uint64 // monotonic ns; 0 if there is no report
 	MTU uint32
 	_   uint32
 }
@@ -170,7 +170,7 @@ type PathMTU struct {
 // VIPEntry is an entry of the table of VIPs. Entry i is in bucket i/VIPBucket.
 type VIPEntry struct {
 	Address Address
-	VIP     uint32 // number of the VIP; 0: free
+	VIP     uint32 // VIP number; 0 if the entry is free
 	_       uint32
 }
 
@@ -181,7 +181,7 @@ func VIPBucketsOf(a Address) (first, second uint32) {
 	return uint32(hash) % VIPBuckets, uint32(hash>>32) % VIPBuckets
 }
 
-// AddressHash is address_hash of hash.h.
+// AddressHash mirrors address_hash in hash.h.
 func AddressHash(first, second uint64) uint64 {
 	hash := first*0x9e3779b97f4a7c15 ^ second
 	hash = (hash ^ hash>>32) * 0xbf58476d1ce4e5b9
@@ -203,11 +203,11 @@ type Bind struct {
 	Slot [BindSlots]uint16
 }
 
-// Handshakes counts the SYNs to a BindKey on one CPU. The NAT services of a VIP have the port 0.
+// Handshakes counts the SYNs to a BindKey on one CPU. A VIP's NAT services are counted together under port 0.
 type Handshakes struct {
 	Flows     uint64 // a bit for each flow
 	SYNs      uint32
-	Completed uint32 // of NAT services
+	Completed uint32 // counted only for NAT services
 }
 
 // Neighbour identifies a VIP that this node announces on an interface.
@@ -216,8 +216,8 @@ type Neighbour struct {
 	Ifindex uint32
 }
 
-// NeighbourReply is what ARP and neighbour discovery get for a Neighbour: the MAC address of
-// the interface.
+// NeighbourReply holds the MAC address with which ARP requests and neighbour solicitations for a Neighbour are
+// answered.
 type NeighbourReply struct {
 	MAC [6]byte
 	_   uint16
@@ -229,14 +229,14 @@ const (
 	LinkTrunk              // frames arrive with VLAN tags, which the card may hide from XDP
 )
 
-// Link is a VLAN with the device that sends its frames, or a device with LinkTrunk.
+// Link describes either a VLAN and the device that sends its frames, or a trunk device (LinkTrunk).
 type Link struct {
 	Device uint32
 	VLAN   [2]byte // network byte order
 	Flags  uint16
 }
 
-// Reason is the reason for the verdict of a packet: pass, send or drop.
+// Reason names why a packet got its verdict, which is pass, send or drop.
 type Reason struct{ Name, Verdict string }
 
 // Objects are the loaded programs and maps.

@@ -5,7 +5,7 @@ const NodeCapturing = 0x40
 
 // Sizes of samples, in bytes.
 const (
-	SampleBytes      = 2048 // of a captured packet, at most
+	SampleBytes      = 2048 // the most that is captured from one packet
 	SampleHeaderSize = 24
 )
 
@@ -14,8 +14,8 @@ type SampleHeader struct {
 	At      uint64 // monotonic ns
 	Result  uint32 // verdict | reason << 8
 	Ifindex uint32
-	Length  uint32 // of the frame
-	Kept    uint32 // bytes of the packet behind the header
+	Length  uint32 // full frame length
+	Kept    uint32 // packet bytes that follow this header
 }
 
 // Filter selects the packets of a capture. Zero values match all.
@@ -23,11 +23,11 @@ type Filter struct {
 	Src, Dst     Address
 	Sport, Dport [2]byte // network order
 	Protocol     uint8
-	Verdict      uint8  // 1 + a verdict
-	Reason       uint16 // 1 + a reason
-	Bytes        uint32 // of each packet
+	Verdict      uint8  // verdict + 1; 0 matches any
+	Reason       uint16 // reason + 1; 0 matches any
+	Bytes        uint32 // bytes to capture from each packet
 	_            uint32
 	Until        uint64 // monotonic ns
-	Left         uint64 // packets
+	Left         uint64 // packets still to be captured
 	Lost         uint64 // captured while the ring buffer was full
 }

@@ -1,16 +1,16 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Packet samples: a few of the dropped packets, always; and all matching packets while a
- * capture runs. Without a capture this costs two comparisons per packet.
+ * Packet sampling. A few dropped packets are always sampled. While a capture runs, every packet that matches its filter
+ * is sampled too. Without a capture, this costs two comparisons per packet.
  */
 #pragma once
 
 #include "parse.h"
 
 #define DROPS_SAMPLED 4		/* per CPU and tick of the clock */
-#define DROP_BYTES 128		/* of a dropped packet */
-#define SAMPLE_HEADERS 256	/* of a captured packet, for comparison with the filter */
-#define SAMPLE_BYTES 2048	/* of a captured packet at most; a power of two */
+#define DROP_BYTES 128		/* bytes kept from a dropped packet */
+#define SAMPLE_HEADERS 256	/* bytes always copied, so that the filter can be applied */
+#define SAMPLE_BYTES 2048	/* most bytes kept from a captured packet; a power of two */
 #define DROPS_RING (64 << 10)
 #define CAPTURES_RING (1 << 20)
 
@@ -19,7 +19,7 @@ struct sample {
 	__u64 at;		/* monotonic ns */
 	__u32 result;		/* VERDICT and REASON */
 	__u32 ifindex;
-	__u32 length;		/* of the frame */
+	__u32 length;		/* full frame length */
 	__u32 kept;		/* bytes in frame[] */
 	__u8 frame[SAMPLE_BYTES + 8];	/* 8 more, for reads at the last byte */
 };
@@ -31,12 +31,12 @@ struct filter {
 	struct address src, dst;
 	__be16 sport, dport;
 	__u8 protocol;
-	__u8 verdict;		/* 1 + a verdict */
-	__u16 reason;		/* 1 + a reason */
-	__u32 bytes;		/* of each packet */
+	__u8 verdict;		/* verdict + 1; 0 matches any */
+	__u16 reason;		/* reason + 1; 0 matches any */
+	__u32 bytes;		/* bytes to capture from each packet */
 	__u32 unused;
 	__u64 until;		/* monotonic ns */
-	__u64 left;		/* packets */
+	__u64 left;		/* packets still to be captured */
 	__u64 lost;		/* captured while the ring buffer was full */
 };
 _Static_assert(sizeof(struct filter) == 72, "struct filter");
@@ -63,7 +63,7 @@ struct {
 #define SAMPLE_DROPPED 0		/* indexes of `sample` */
 #define SAMPLE_CAPTURED 1
 
-/* Read for each use: a copy would double the paths of the verifier. */
+/* The flag is read afresh for each use, because keeping a copy would double the paths that the verifier explores. */
 INLINE int is_capturing(const struct node *node)
 {
 	return *(const volatile __u8 *)&node->flags & NODE_CAPTURING;
@@ -79,7 +79,7 @@ INLINE int copy_frame(struct xdp_md *ctx, struct sample *s, __u32 bytes)
 	if (bytes > length)
 		bytes = length;
 	bytes -= 1;
-	asm volatile("" : "+r"(bytes));	/* kernel 6.1 excludes length 0 by a single comparison only */
+	asm volatile("" : "+r"(bytes));	/* the 6.1 verifier rules out length 0 only with a single comparison */
 	if (bytes >= SAMPLE_BYTES)
 		return 0;
 	bytes += 1;
@@ -145,7 +145,7 @@ INLINE __be32 word_at(const struct sample *s, __u32 at)
 	return *(__be32 *)&s->frame[at & (SAMPLE_BYTES - 1)];
 }
 
-/* Compares an address in the frame with one of the filter; 0: equal, or any. */
+/* Compares an address in the frame with the filter's address. Returns 0 if they are equal or the filter accepts any. */
 INLINE __u32 differs(const struct sample *s, __u32 at, __u32 v4, const struct address *a)
 {
 	if (!(a->word[0] | a->word[1] | a->word[2] | a->word[3]))

@@ -7,7 +7,7 @@
 #include "encap.h"
 #include "icmp.h"
 
-/* Results for packets to the address of this node, beside reasons, STEER and PART. */
+/* Results for packets addressed to this node, in addition to the reasons, STEER and PART. */
 #define TUNNEL -3
 #define ICMP_TO_NODE -4		/* ICMP, perhaps about a tunnel packet of this node */
 #define NOT_TUNNEL -5		/* none of these */
@@ -84,10 +84,10 @@ struct icmp_about_tunnel6 {
 	struct tunnel tunnel;
 };
 
-/* Its content, for IPv4 and IPv6. */
+/* The contents of such a report, for both IPv4 and IPv6. */
 struct mtu_report {
 	struct address to;	/* destination of the tunnel packet */
-	__u32 length, mtu;	/* of the packet; of the router */
+	__u32 length, mtu;	/* the packet's length and the router's MTU */
 };
 
 INLINE struct tunnel *read_mtu_report4(struct cursor *c, const struct node *node,

@@ -19,7 +19,7 @@ struct net_device { int ifindex; possible_net_t nd_net; } __attribute__((preserv
 /* The inode of the network namespace of lbd. */
 volatile const __u32 own_namespace;
 
-/* By the index of the interface. */
+/* Dropped frames, keyed by interface index. */
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_HASH, __u32, __u64, INTERFACES, 0) driver_drops SEC(".maps");
 
 INLINE int count_drops(__u64 device, __u64 frames)

@@ -10,7 +10,7 @@ import (
 //go:embed drops_bpfel.o
 var driverDropsCompiled []byte
 
-// DriverDrops is the name of the map of DriverDropsSpec: frames per CPU, by the index of their interface.
+// DriverDrops is the name of the map in DriverDropsSpec. It counts dropped frames per CPU, keyed by interface index.
 const DriverDrops = "driver_drops"
 
 // DriverDropsSpec returns the programs of driver_drops.c for the network namespace with this inode. Each belongs

@@ -13,7 +13,7 @@
 
 #include "parse.h"
 
-#define HOPS 3			/* at most */
+#define HOPS 3			/* the most hops that a packet can list */
 #define PATH_VERSION 0x10	/* the lower four bits are flags */
 #define PATH_HALF_OPEN 0x01	/* a SYN: hops before the last one accept it only for a half-open connection */
 #define SOURCE_PORTS 0xc000	/* the lower 14 bits are from the flow hash */
@@ -27,7 +27,7 @@ struct gue {
 };
 
 struct path {
-	__u8 version;		/* and flags */
+	__u8 version;		/* version and flags */
 	__u8 hops;		/* number of hops << 4 | index of the current one */
 	__be16 view;		/* digest of the sender's epochs */
 	__be32 tag;		/* proves that the sender has the cluster key */
@@ -55,7 +55,7 @@ struct heartbeat_message {
 	__be16 supervisor_age;	/* ms since the supervisor last sent heartbeats */
 	__be16 loop_age;	/* ms since an event loop of a worker last ran */
 };
-#define LONG_AGO 0xffff		/* the greatest age, which also stands for never */
+#define LONG_AGO 0xffff		/* the maximum age, which also means never */
 #define HEARTBEAT_WORDS (PATH_WORDS + sizeof(struct heartbeat_message) / 4)
 
 #define PATH_WORDS (sizeof(struct path) / 4)

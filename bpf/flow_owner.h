@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Step 5: decides whether a packet belongs to a previous owner: whether the kernel has a
- * socket for it, whether its row is in transition, whether the rows of the nodes are converging,
- * and whether the limit of forwarded packets is reached.
+ * Step 5: decides whether a packet belongs to a previous owner. The decision depends on whether the kernel has a socket
+ * for the packet, whether its row is in transition, whether the nodes' rows are converging, and whether the limit on
+ * forwarded packets is reached.
  */
 #pragma once
 
@@ -27,8 +27,8 @@ INLINE int is_repeated(struct bpf_sock *sk, const struct tcphdr *tcp)
 }
 
 /*
- * Whether a segment acknowledges the SYN-ACK of a half-open connection. After a repeated SYN, another
- * host may have sent the one that the client accepted.
+ * Whether a segment acknowledges the SYN-ACK that this half-open connection sent. If the SYN was retransmitted, the
+ * client may have accepted another host's SYN-ACK instead.
  */
 INLINE int completes(struct bpf_sock *sk, const struct tcphdr *tcp)
 {
@@ -38,9 +38,8 @@ INLINE int completes(struct bpf_sock *sk, const struct tcphdr *tcp)
 }
 
 /*
- * Whether the sequence number is near the one that the socket expects. Otherwise the segment
- * belongs to a newer connection, and the client of this socket left while this node was
- * unreachable.
+ * Whether the sequence number is near the one that the socket expects. If not, the socket is stale: its client went
+ * away while this node was unreachable, and the segment belongs to a newer connection.
  */
 INLINE int is_expected(struct bpf_sock *sk, const struct tcphdr *tcp)
 {
@@ -64,9 +63,9 @@ INLINE int is_cookie(struct xdp_md *ctx, const struct packet *p, struct bpf_sock
 }
 
 /*
- * Whether the kernel of this node has the connection: a socket that expects the segment, or
- * a listening socket that sent the acknowledged SYN cookie. For a SYN: whether it repeats the
- * SYN of a half-open connection.
+ * Whether this node's kernel has the connection. That is so if a socket expects the segment, or if the segment
+ * acknowledges a SYN cookie from a listening socket. A SYN counts only if it is a retransmission for a half-open
+ * connection.
  */
 INLINE int has_socket(struct xdp_md *ctx, const struct packet *p)
 {
@@ -113,7 +112,7 @@ INLINE int has_socket(struct xdp_md *ctx, const struct packet *p)
 	return found;
 }
 
-/* Whether this node has the flow of the packet: in the table of NAT services, or as a socket. */
+/* Whether this node has the packet's flow, either in the NAT flow table or as a socket. */
 INLINE int has_flow(struct xdp_md *ctx, struct packet *p)
 {
 	int found = unlikely(p->vip->flags & VIP_NAT) ? has_nat_flow(ctx, p) : NOT_NAT;
@@ -137,7 +136,7 @@ INLINE int in_transition(const struct node *node, __u32 before)
 	return clock && clock->now < node->transition_until && peer && !(peer->flags & PEER_DOWN);
 }
 
-/* Records that a peer has another view than this node, and returns for how many ns that has been so. */
+/* Records that a peer's view differs from this node's, and returns how long the mismatch has lasted, in ns. */
 INLINE __u64 record_mismatch(const struct node *node, const struct clock *clock)
 {
 	__u32 zero = 0;
@@ -154,9 +153,8 @@ INLINE __u64 record_mismatch(const struct node *node, const struct clock *clock)
 }
 
 /*
- * Whether the rows of the nodes may differ at the moment. Segments without a socket are then
- * dropped instead of reset, and TCP retransmits them. differs: the packet carries another view
- * than this node's.
+ * Whether the nodes may currently disagree about the rows. Segments without a socket are then dropped instead of reset,
+ * and TCP retransmits them. differs is true if the packet carries a view other than this node's.
  */
 INLINE int is_converging(const struct node *node, int differs)
 {
@@ -170,9 +168,9 @@ INLINE int is_converging(const struct node *node, int differs)
 }
 
 /*
- * Limits the packets of unknown flows that a CPU forwards. Otherwise each packet of a port scan
- * could cause two more packets between nodes. Datagrams are exempt, because a node that keeps one
- * opens a second flow for it.
+ * Limits how many packets of unknown flows a CPU forwards. Otherwise each packet of a port scan could cause two more
+ * packets between nodes. Datagrams are exempt, because a node that kept a datagram instead of forwarding it would open
+ * a duplicate flow.
  */
 INLINE int may_forward_unknown(const struct node *node, const struct packet *p)
 {

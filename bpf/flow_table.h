@@ -1,11 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * The flow table of a host: a set-associative cache from the hash of a flow to 14 bits, which on a
- * node are the number of a backend. A lookup reads one cache line. An entry is one word, so
- * CPUs need no lock; if two write the same one, the table loses an entry.
+ * A host's flow table is a set-associative cache that maps a flow hash to a 14-bit value. On a node, the value is a
+ * backend number. A lookup reads one cache line. Each entry is one word, so CPUs need no lock. If two CPUs write the
+ * same entry at once, one of the writes is lost.
  *
- * A new entry replaces the least recently used one of its bucket. Entries that no second packet has
- * confirmed go first, so a flood from forged sources occupies only one entry per bucket.
+ * A new entry replaces the least recently used entry in its bucket. Entries that no second packet has confirmed are
+ * evicted first, so a flood from forged sources occupies only one entry per bucket.
  */
 #pragma once
 
@@ -15,10 +15,10 @@
 #define FLOW_WAYS 8
 #define FLOW_TICK 30		/* the table counts time in units of 2^30 ns */
 
-/* The parts of an entry. Its upper 25 bits are those of the key, whose lower bits select the bucket. */
+/* The layout of an entry. Its upper 25 bits are the upper 25 bits of the key. The key's lower bits select the bucket. */
 #define FLOW_VALUE 0x3fff
 #define FLOW_CONFIRMED 0x4000
-#define FLOW_USED_AT 15		/* the first of 24 bits */
+#define FLOW_USED_AT 15		/* first bit of the 24-bit time of last use */
 #define FLOW_TIME 0xffffff
 #define FLOW_KEY_AT 39
 
@@ -30,7 +30,7 @@ struct flow_bucket {
 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct flow_bucket, FLOW_BUCKETS, BPF_F_MMAPABLE) flows SEC(".maps");
 
-/* Never 0. */
+/* Returns the current time in flow table ticks. It is never 0. */
 INLINE __u32 flow_time(void)
 {
 	const struct clock *clock = this_clock();
@@ -38,7 +38,7 @@ INLINE __u32 flow_time(void)
 	return clock ? (clock->now >> FLOW_TICK) + 1 : 1;
 }
 
-/* Returns -1 for an entry that another CPU has used in the tick after now. */
+/* Returns the ticks since an entry was last used, or -1 if another CPU has already used it in the next tick. */
 INLINE __s32 idle_time(__u64 entry, __u32 now)
 {
 	return (__s32)((now + 1 - (entry >> FLOW_USED_AT)) & FLOW_TIME) - 1;
@@ -64,7 +64,7 @@ INLINE __u64 *find_flow(__u64 key)
 	return NULL;
 }
 
-/* Writes only a change, so that CPUs share the cache line of a busy flow. */
+/* Writes the entry only if it changes, so that CPUs can share the cache line of a busy flow. */
 INLINE void write_flow(__u64 *entry, __u64 key, __u32 value, __u32 now)
 {
 	const __u64 next = key >> FLOW_KEY_AT << FLOW_KEY_AT | (__u64)(now & FLOW_TIME) << FLOW_USED_AT | value;
@@ -78,7 +78,7 @@ __attribute__((noinline)) int record_flow(__u64 key, __u32 value)
 {
 	struct flow_bucket *bucket = bucket_of(key);
 	const __u32 now = flow_time();
-	__u64 oldest = 0;	/* its age, above three bits with its way */
+	__u64 oldest = 0;	/* the oldest entry so far: age << 3, with its way encoded in the low bits */
 
 	if (!bucket)
 		return 0;

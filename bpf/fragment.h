@@ -12,9 +12,9 @@
 
 #include "parse.h"
 
-#define PARTS 4096	/* recorded packets in fragments, on all CPUs */
+#define PARTS 4096	/* fragmented packets that are tracked, across all CPUs */
 
-/* The owner of a packet in fragments: SELF or 0, or the backend of a service. */
+/* The owner of each fragmented packet. It is SELF or 0, or a backend number for a service. */
 MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, __u32, PARTS, 0) parts SEC(".maps");
 
 /* Identifies a packet by the fields that all its fragments have. Never 0. */
@@ -29,8 +29,8 @@ __attribute__((noinline)) __u64 part_of(struct address *src, struct address *dst
 }
 
 /*
- * Parses a fragment to a VIP. Later fragments have no ports. Their destination port becomes one
- * that the VIP serves, so that they are accepted; the rows ignore it.
+ * Parses a fragment addressed to a VIP. Later fragments have no ports, so they are given a destination port that the
+ * VIP serves, in order to be accepted. That port does not affect the row.
  */
 INLINE int read_part(struct cursor *c, struct packet *p)
 {

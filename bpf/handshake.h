@@ -10,11 +10,11 @@
 struct handshakes {
 	__u64 flows;		/* a bit for each flow, so that many SYNs of one flow count once */
 	__u32 syns;
-	__u32 completed;	/* of NAT services; the workers count those of listeners */
+	__u32 completed;	/* NAT services only; workers count this for listeners */
 };
 _Static_assert(sizeof(struct handshakes) == 16, "struct handshakes");
 
-/* By listener. The NAT services of a VIP share the port 0, because they may have many ports. */
+/* Keyed by listener. A VIP's NAT services share one entry with port 0, because they may have many ports. */
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_HASH, struct bind_key, struct handshakes, BINDS + VIPS, BPF_F_NO_PREALLOC) handshakes SEC(".maps");
 
 INLINE struct handshakes *handshakes_at(const struct address *vip, __u16 port)
@@ -29,7 +29,7 @@ INLINE struct handshakes *handshakes_at(const struct address *vip, __u16 port)
 	return bpf_map_lookup_elem(&handshakes, &key);
 }
 
-/* The verifier checks this function separately. client: any bits of the source address and port. */
+/* client is any mix of the source address and port. The verifier checks this function separately. */
 __attribute__((noinline)) int count_syn_at(struct vip *vip, struct address *dst, __u32 dport, __u32 client)
 {
 	struct handshakes *h;

@@ -15,12 +15,12 @@ INLINE __be16 age_of(__u64 at, const struct clock *clock)
 }
 
 /*
- * Replies to the heartbeat of a peer: returns the packet with the view of this node and
- * the times since its event loops and its supervisor last ran. The supervisor of the peer receives it at the source
- * port of the request. Padding stays, so the reply tests the MTU of its path. Other control messages are dropped.
+ * Replies to a peer's heartbeat. The packet is sent back with this node's view and with the times since its event loops
+ * and its supervisor last ran. The peer's supervisor receives the reply at the source port of the request. Padding is
+ * kept, so the reply also tests the MTU of the return path. Other control messages are dropped.
  *
- * A request with another view lets the rows converge. Without a supervisor, that is the only sign that peers
- * have changed the members, and take connections in the rows that this node still regards as its own.
+ * A request with a different view marks the rows as converging. While no supervisor runs, that is the only sign that
+ * the membership has changed, and that peers now accept connections in rows that this node still regards as its own.
  */
 INLINE int reply_heartbeat(struct xdp_md *ctx, struct node *node, const struct packet *p,
 			const __u32 *index)

@@ -1,25 +1,28 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Step 3 for published flows. A row has room for two previous owners, but a connection may
- * outlast any number of them. So its node, the holder, publishes it (l4/holders.go). Only the
- * packets of marked rows pay for the lookup.
+ * Step 3 for pinned flows. A row has room for only two previous owners, but a connection may outlive any number of
+ * them. So the node that holds the connection publishes it as a pinned flow (l4/holders.go). Only packets in marked
+ * rows pay for the extra lookup.
  */
 #pragma once
 
 #include "nat_owner.h"
 
-#define PUBLISHED_FLOWS 131072	/* of all nodes */
-#define ROW_PUBLISHED 0xf0000000ULL	/* four bits of a row that no number of a peer needs */
+#define PUBLISHED_FLOWS 131072	/* limit for the whole cluster */
+#define ROW_PUBLISHED 0xf0000000ULL	/* four bits of a row that peer numbers never use */
 
-/* The one of these bits that a published flow sets. Three in four other flows of its row have another one. */
+/*
+ * Returns which of the four bits a pinned flow sets. Three out of four other flows in the row map to a different bit,
+ * and skip the lookup.
+ */
 INLINE __u64 published_bit(__u64 hash)
 {
 	return 1ULL << (28 + (hash >> 62));
 }
 
 /*
- * The holders of a flow, by its key: two numbers of peers, 16 bits each. There is a second one
- * if a client has used the same port again. Old and new entries both fit during a change.
+ * Maps a flow's key to its holders, which are two peer numbers of 16 bits each. There is a second holder if the client
+ * has reused its port. The map is large enough for both old and new entries during a change.
  */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u64, __u32, 2 * PUBLISHED_FLOWS, BPF_F_NO_PREALLOC) holders SEC(".maps");
 
@@ -32,8 +35,8 @@ INLINE __u32 holders_of(__u64 key)
 }
 
 /*
- * As holders_of, for a VIP that accepts fragments. Its hash ignores the ports, so the lower
- * half of the key is that of a hash with them. Later fragments follow the first one.
+ * Like holders_of, for a VIP that accepts fragments. The row hash of such a VIP ignores the ports, so the lower half of
+ * the key comes from a second hash that includes them. Later fragments follow the first one.
  */
 __attribute__((noinline)) __u32 holders_by_ports(struct address *src, struct address *dst, __u64 hash,
 						 __u64 transport, __u64 part)
@@ -53,7 +56,10 @@ __attribute__((noinline)) __u32 holders_by_ports(struct address *src, struct add
 	return found;
 }
 
-/* Appends a peer to hops of 16 bits each, unless it is 0, is listed, or three are. */
+/*
+ * Appends a peer to a list of 16-bit hops. Does nothing if the peer is 0 or already listed, or if the list has three
+ * hops.
+ */
 INLINE __u64 add_hop(__u64 hops, __u64 peer)
 {
 	if (peer == (hops & 0xffff) || peer == (hops >> 16 & 0xffff) || hops >> 32)
@@ -62,9 +68,9 @@ INLINE __u64 add_hop(__u64 hops, __u64 peer)
 }
 
 /*
- * Puts the holders before the hops of the row. These stay, because the published flow may have
- * ended, and a new one may have its ports. The last hop of a datagram stays the last one,
- * because it opens new flows.
+ * Puts the holders in front of the row's hops. The row's hops stay in the list, because the pinned flow may have ended
+ * and a new flow may be using its ports. For a datagram, the last hop remains last, because that is the node that opens
+ * new flows.
  */
 __attribute__((noinline)) __u64 holders_first(__u64 hops, __u32 found, __u32 kind)
 {
@@ -83,7 +89,7 @@ __attribute__((noinline)) __u64 holders_first(__u64 hops, __u32 found, __u32 kin
 	return to | first << (to >> 16 ? 32 : 16);
 }
 
-/* Returns the hops of a packet whose row has its published_bit. A SYN begins no published flow. */
+/* Returns the hops for a packet whose published_bit is set in its row. A SYN never belongs to a pinned flow. */
 INLINE __u64 with_holders(struct packet *p, __u64 hash, __u64 hops)
 {
 	__u64 transport = p->sport | (__u64)p->dport << 16 | (__u64)p->protocol << 32;

@@ -18,8 +18,8 @@ INLINE struct owners changed_owners(const struct node *node, __u64 row, __u32 fl
 INLINE struct owners failover_owners(__u64 row, int begins);
 
 /*
- * Passes the packet to the owner of its row, or to a previous owner if the packet may
- * belong to a connection there. served: the result of served_at for its port.
+ * Sends the packet to the owner of its row, or to a previous owner if the packet may belong to a connection there.
+ * served is the result of served_at for the packet's port.
  */
 INLINE int from_client(struct xdp_md *ctx, struct node *node, struct packet *p, __u64 served)
 {
@@ -84,8 +84,8 @@ INLINE int to_service(struct xdp_md *ctx, const struct packet *p, __u64 hash, __
 }
 
 /*
- * Returns the nodes that may have the connection of the packet, in the order to try them. A SYN
- * goes to the current owner only; during a transition of the row, first to the previous one.
+ * Returns the nodes that may have the packet's connection, in the order to try them. A SYN goes only to the current
+ * owner, except during a row transition, when it visits the previous owner first.
  */
 INLINE struct owners owners_of(struct packet *p, __u64 hash, __u32 flags)
 {
@@ -105,7 +105,7 @@ INLINE struct owners owners_of(struct packet *p, __u64 hash, __u32 flags)
 	return (struct owners){ hops & 0xffff, hops >> 16 & 0xffff, hops >> 32 & 0xffff, hops >> 48 };
 }
 
-/* Returns struct owners in four times 16 bits. The verifier checks these cases separately. */
+/* Returns a struct owners packed into four 16-bit fields. The verifier checks these cases separately. */
 __attribute__((noinline)) __u64 hops_of(__u64 row, __u32 flags, __u32 kind)
 {
 	const struct node *node = this_node();

@@ -12,7 +12,7 @@
 #define LINK_BOUNCE 1	/* XDP_TX works on the device */
 #define LINK_TRUNK 2	/* frames arrive with VLAN tags, which the card may hide from XDP */
 
-/* A VLAN with the device that sends its frames, or a device with LINK_TRUNK. */
+/* Either a VLAN and the device that sends its frames, or a trunk device (LINK_TRUNK). */
 struct link {
 	__u32 device;
 	__be16 vlan;
@@ -20,21 +20,21 @@ struct link {
 };
 _Static_assert(sizeof(struct link) == 8, "struct link");
 
-/* By the index of the interface. */
+/* Keyed by interface index. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u32, struct link, LINKS, BPF_F_NO_PREALLOC) links SEC(".maps");
 
 #define GROUP_BIT 1
 
-/* The source address of a frame that the kernel sends to a peer or backend. */
+/* The mark replaces the source MAC address of a frame that the kernel should send to a peer or backend. */
 struct mark {
 	__u16 magic[2];
-	__u16 backend;		/* its number; 0: the frame is for a peer */
+	__u16 backend;		/* backend number, or 0 if the frame is for a peer */
 };
 
 #define MARK0 0x6c03	/* with GROUP_BIT */
 #define MARK1 0x6462
 
-/* Passes a frame to neighbour.c. Its destination must be the one with which it arrived. */
+/* Passes a frame to neighbour.c. The destination MAC address must still be the one that the frame arrived with. */
 INLINE int leave_to_kernel(struct ethhdr *eth, __u32 backend)
 {
 	*(struct mark *)eth->h_source = (struct mark){ { MARK0, MARK1 }, backend };

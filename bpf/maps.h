@@ -10,9 +10,9 @@
 #include "reason.h"
 
 #define ROWS 65537	/* a prime number */
-#define PEERS 1024	/* each node numbers its peers itself; 0: none */
+#define PEERS 1024	/* each node numbers its peers itself; 0 means none */
 #define SELF 1		/* the number of this node in its own maps */
-#define VIPS 4096	/* VIP addresses; number 0: none */
+#define VIPS 4096	/* VIP addresses; number 0 means none */
 #define VIP_BUCKETS 2048	/* a power of two */
 #define VIP_BUCKET 4	/* VIP addresses in a bucket */
 #define VIP_PORTS 64	/* ports of one VIP address */
@@ -54,9 +54,9 @@ struct node {
 	__be16 view;		/* digest of the epochs that the rows are computed from */
 	__u8 flags;		/* NODE_* */
 	__u8 outer_ip;		/* bytes of an outer IP header: 20 or 40 */
-	__u32 forward_limit;	/* packets of unknown flows forwarded per CPU and CLOCK_TICK; 0: no limit */
-	__u64 transition_until;	/* end of the last transition of rows (monotonic ns); 0: none */
-	__u64 converging_until;	/* rows are converging until then (monotonic ns); 0: converged */
+	__u32 forward_limit;	/* packets of unknown flows forwarded per CPU and CLOCK_TICK; 0 means no limit */
+	__u64 transition_until;	/* end of the last row transition (monotonic ns), or 0 */
+	__u64 converging_until;	/* rows are converging until then (monotonic ns); 0 once converged */
 };
 _Static_assert(sizeof(struct node) == 64, "struct node");
 
@@ -65,17 +65,17 @@ struct macs {
 	__u32 word[3];
 };
 
-#define PEER_BOUNCE 1	/* XDP_TX works on the interface to it */
-#define PEER_BY_KERNEL 2	/* the interface to it accepts no frames from XDP: a bridge, a tunnel */
-#define PEER_DOWN 4	/* no heartbeat: it gets no new connections */
-#define PEER_TAGGED 0x80	/* the interface to it is a VLAN, links.h */
+#define PEER_BOUNCE 1	/* XDP_TX works on the interface to the peer */
+#define PEER_BY_KERNEL 2	/* that interface, such as a bridge or tunnel, accepts no frames from XDP */
+#define PEER_DOWN 4	/* the peer misses heartbeats and gets no new connections */
+#define PEER_TAGGED 0x80	/* the interface to the peer is a VLAN; see links.h */
 
 /* A node of the cluster and the path to it. */
 struct peer {
 	struct address address;
-	__u64 valid_until;	/* of the fields below (monotonic ns) */
+	__u64 valid_until;	/* when the fields below expire (monotonic ns) */
 	__u32 ifindex;
-	__u16 mtu;		/* of the path: longest outer IP packet */
+	__u16 mtu;		/* path MTU, which limits the outer IP packet */
 	__u16 flags;		/* PEER_* */
 	struct macs macs;	/* next hop, own interface */
 	__u32 unused;
@@ -89,12 +89,15 @@ _Static_assert(sizeof(struct peer) == 48, "struct peer");
 #define SERVED_QUIC 0x80	/* connection IDs select the node, quic_owner.h */
 #define SERVED_NAT 0x40	/* the rows steer the packets of this service, nat_owner.h */
 
-/* Served ports of a VIP. Entries do not overlap, except the last ones, which may have all ports from 0 on. */
+/*
+ * A range of ports that a VIP serves. Ranges do not overlap, except that the last entries may be catch-alls that start
+ * at port 0.
+ */
 struct served {
 	__be16 port;
 	__u8 protocol;
 	__u8 flags;		/* SERVED_* */
-	__u16 service;		/* number of an L4 service; 0: the workers */
+	__u16 service;		/* L4 service number; 0 means that the workers serve the port */
 	__u16 more;		/* further ports after the first one */
 };
 _Static_assert(sizeof(struct served) == 8, "struct served");
@@ -112,9 +115,9 @@ struct vip {
 _Static_assert(sizeof(struct vip) == 520, "struct vip");
 
 /*
- * A hash table in an array: every packet needs a lookup, which takes 6 ns here and 18
- * in a hash map of the kernel. An address is in one of two buckets. User space selects
- * the bucket and writes the vip of an entry last.
+ * The VIP table is a hash table built in an array, because every packet needs a lookup. That takes 6 ns here, against
+ * 18 ns in a kernel hash map. An address is in one of two buckets. User space selects the bucket, and writes an entry's
+ * vip field last.
  */
 struct vip_entry {
 	struct address address;
@@ -161,13 +164,13 @@ struct allowance {
 _Static_assert(sizeof(struct allowance) == 16, "struct allowance");
 
 /*
- * When packets of peers with another view than this node's arrived: the first one of the current
- * mismatch, and the last one. For CONVERGING_FOR after the first one, segments without a socket
- * are dropped instead of reset. Heartbeats and user space extend this time by converging_until.
+ * When packets arrived from peers whose view differs from this node's. since is the first such packet of the current
+ * mismatch, and last is the latest. For CONVERGING_FOR after the first, segments without a socket are dropped instead
+ * of reset. Heartbeats and user space extend this period through converging_until.
  */
 struct view_mismatch {
 	__u64 since, last;	/* monotonic ns */
-	__be16 view;		/* of this node, at that time */
+	__be16 view;		/* this node's view at that time */
 	__u16 unused[3];
 };
 _Static_assert(sizeof(struct view_mismatch) == 24, "struct view_mismatch");
@@ -181,7 +184,7 @@ _Static_assert(sizeof(struct view_mismatch) == 24, "struct view_mismatch");
  * user space removes it after pathMTUTTL (l4/path_mtu.go); see decap.h.
  */
 struct path_mtu {
-	__u64 at;		/* monotonic ns; 0: no report */
+	__u64 at;		/* monotonic ns; 0 if there is no report */
 	__u32 mtu;
 	__u32 unused;
 };
@@ -205,9 +208,9 @@ MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct view_mismatch, 1, 0) view_misma
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct allowance, 1, 0) allowance SEC(".maps");
 
 /*
- * Each row has four numbers of peers, 16 bits each. From the lowest bits: the owner, the previous
- * owner, the owner before that one, and the failover owner, which gets the new connections of
- * withdrawn VIPs. Bits 28 to 31 are ROW_PUBLISHED, holder.h.
+ * Each row holds four 16-bit peer numbers. From the lowest bits up, they are the owner, two previous owners (newest
+ * first), and the failover owner, which gets the new connections of withdrawn VIPs. Bits 28 to 31 are ROW_PUBLISHED;
+ * see holder.h.
  */
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u64, ROWS, BPF_F_MMAPABLE) rows SEC(".maps");
 
@@ -224,7 +227,7 @@ MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, __u64, REASONS, 0) counters SEC
 struct flow {
 	struct address src, dst;
 	__u64 hash;
-	__u64 place;		/* the hash that selects its place in the ring of a service */
+	__u64 place;		/* the hash that selects its position in a service's ring */
 	__u64 part;		/* as in struct packet */
 	__u32 service;
 	__u16 l3, length;
@@ -239,7 +242,7 @@ _Static_assert(sizeof(struct flow) == 80, "struct flow");
 /* Variables that exceed the stack of 512 bytes. */
 struct scratch {
 	struct flow flow;
-	struct address sender;	/* of a message, search.h */
+	struct address sender;	/* sender of an agent's message; see search.h */
 	__u32 common[SOCK_COMMON / sizeof(__u32)];
 	struct bpf_fib_lookup route;
 };

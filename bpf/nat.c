@@ -20,13 +20,13 @@
 #define OPENING_TIMEOUT 10	/* seconds without a packet, during the handshake */
 #define CLOSING_TIMEOUT 240	/* after the FIN of the backend (RFC 5382, REQ-5) */
 #define CLOSED_TIMEOUT 10	/* after both FINs or an RST, for retransmissions */
-#define QUERY_TIMEOUT 10	/* of a DNS query without a reply; resolvers give up by then */
-#define SPARE_AFTER (SECOND / 4)	/* from the reply to a flow that is_spare, for its copies and fragments */
+#define QUERY_TIMEOUT 10	/* for an unanswered DNS query; resolvers give up by then */
+#define SPARE_AFTER (SECOND / 4)	/* how long a spare flow keeps its port after the reply, for duplicates and fragments */
 #define NEAR 65536		/* bytes from the expected sequence number */
 #define PORT_ATTEMPTS 32	/* with 80 % of the ports in use, 1 new flow of 1000 finds none */
 #define PORTS 65536
 #define TIME_WAIT 62		/* seconds for which a backend remembers a closed connection: 60 on Linux */
-#define RESTED_ATTEMPTS 24	/* before PORT_ATTEMPTS, for a port that is neither in TIME_WAIT nor spare */
+#define RESTED_ATTEMPTS 24	/* attempts made first, for a port that is neither in TIME_WAIT nor spare */
 #define RESTS (1 << 19)
 #define EEXIST 17
 
@@ -34,10 +34,13 @@ HELPER(__u32, bpf_get_prandom_u32, BPF_FUNC_get_prandom_u32, void);
 
 struct nat_service {
 	__u32 idle_timeout;	/* seconds */
-	__u32 mss;		/* limit in SYN-ACKs, for the tunnels between nodes; 0: none */
-	/* If the nodes have a network of their own: its interface, and the one to the clients. Otherwise 0. */
+	__u32 mss;		/* MSS limit in SYN-ACKs, so that segments fit the tunnels; 0 means none */
+	/*
+	 * If the nodes have a private network, these are its interface and the client-facing interface. Otherwise both are
+	 * 0.
+	 */
 	__u32 tunnel, clients;
-	struct address network, mask;	/* of the tunnel's interface; its hosts are no clients of the other one */
+	struct address network, mask;	/* subnet of the tunnel interface; clients in it are answered there */
 };
 
 /* The ports that the kernel does not give to sockets of this node, in host byte order. */
@@ -46,12 +49,15 @@ struct nat_ports {
 	__u16 port[PORTS];
 };
 
-/* For each source port, the second until which its backend may be in TIME_WAIT. Backends may share one. */
+/*
+ * For each source port, the time in seconds until which its backend may be in TIME_WAIT. Several backends may share an
+ * entry.
+ */
 struct nat_rests {
 	__u32 until[RESTS];
 };
 
-/* The ports of a packet in fragments, which only the first one has. */
+/* The ports of a fragmented packet, which only its first fragment carries. */
 struct nat_part {
 	__u64 expires;		/* monotonic ns */
 	struct port_pair ports;
@@ -67,7 +73,7 @@ MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, __u64, struct nat_part, PARTS, 0) nat_part
 /* Variables that exceed the stack of 512 bytes. */
 struct nat_scratch {
 	struct headers packet, quoted;
-	struct nat_entry flow, reservation, query;	/* of a new flow */
+	struct nat_entry flow, reservation, query;	/* entries being prepared for a new flow */
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct nat_scratch, 1, 0) nat_scratch SEC(".maps");
@@ -146,7 +152,7 @@ INLINE int load_flow(struct __sk_buff *skb, struct headers *h)
 	return 1;
 }
 
-/* Returns the flow that a reservation belongs to; NULL if it has expired or has another port by now. */
+/* Returns the flow that a reservation belongs to, or NULL if the flow has expired or now uses another port. */
 INLINE struct nat_entry *flow_of(void *table, const struct nat_tuple *key, const struct nat_entry *reservation)
 {
 	struct nat_entry *flow = reservation ? unexpired_flow(table, &reservation->other) : NULL;
@@ -203,7 +209,10 @@ __attribute__((noinline)) int take_port(int spare)
 	return (int)bpf_map_update_elem(table, &s->flow.other, &s->reservation, BPF_ANY) ? REASON_NAT_FULL : 0;
 }
 
-/* Returns a random one (RFC 6056) of the source ports, or of their first half; 0: there is none. */
+/*
+ * Returns a random source port (RFC 6056), or 0 if there is none. If half is set, only the first half of the list is
+ * used.
+ */
 INLINE __be16 random_port(int half)
 {
 	__u32 zero = 0;
@@ -217,8 +226,8 @@ INLINE __be16 random_port(int half)
 /*
  * Tries to reserve a source port for the new flow; returns 0 or a reason.
  *
- * A backend in TIME_WAIT rejects half of the SYNs from other clients, because their time stamps or
- * sequence numbers are lower (RFC 6191). With `rested`, the port must have had no recent connection.
+ * A backend in TIME_WAIT rejects half of the SYNs from other clients, because their time stamps or sequence numbers are
+ * lower (RFC 6191). So if `rested` is set, only a port without a recent connection is accepted.
  */
 __attribute__((noinline)) int reserve_port(int rested)
 {
@@ -256,7 +265,7 @@ __attribute__((noinline)) int share_port(__u32 id)
 	return why ?: add_entry(table, &s->flow.other, &s->query);
 }
 
-/* Returns the number of the backend for a new flow. For an open one, it only keeps the affinity of the client. */
+/* Returns the backend number for a new flow. For an existing flow, it only refreshes the client's affinity. */
 __attribute__((noinline)) __u32 backend_for(struct nat_tuple *t, __u32 service, int opens)
 {
 	const struct service *s = bpf_map_lookup_elem(&services, &service);
@@ -275,7 +284,7 @@ __attribute__((noinline)) __u32 backend_for(struct nat_tuple *t, __u32 service, 
 	return s->flags & SERVICE_BY_CLIENT ? backend_of_client(&f, s->timeout, place->backend) : place->backend;
 }
 
-/* Prepares the entry of the client for the current packet, without a source port; returns 0 or a reason. */
+/* Prepares the client-side entry for the current packet, still without a source port; returns 0 or a reason. */
 INLINE int begin_flow(struct nat_scratch *s, __u32 number)
 {
 	const __u16 *port = bpf_map_lookup_elem(&backend_ports, &number);
@@ -369,7 +378,7 @@ INLINE void track(struct nat_entry *flow, const struct headers *h)
 	flow->backend_reset = !!(h->flags & RST);
 }
 
-/* Applies a packet to the state and the time-out of its flow. Returns the limit of the MSS. */
+/* Updates a flow's state and timeout for a packet. Returns the MSS limit. */
 __attribute__((noinline)) __u32 update_flow(struct nat_entry *flow, struct headers *h, __u32 service)
 {
 	const struct nat_service *s = bpf_map_lookup_elem(&nat_services, &service);
@@ -424,9 +433,9 @@ INLINE int to_its_client(struct __sk_buff *skb, struct headers *h, struct header
 }
 
 /*
- * A backend in TIME_WAIT answers a SYN with an ACK, and the RST of the client ends that state (RFC 9293,
- * section 3.5.1). So the repeated SYN keeps its port, as another one may be in TIME_WAIT again. It does
- * so once, because a backend may ignore the RST (RFC 1337).
+ * A backend in TIME_WAIT answers a SYN with an ACK, and the client's RST then ends that state (RFC 9293, section
+ * 3.5.1). The retransmitted SYN should therefore keep its source port, because a different port might be in TIME_WAIT
+ * as well. It keeps the port only once, because a backend may ignore the RST (RFC 1337).
  */
 INLINE int keeps_port(struct nat_entry *flow)
 {
@@ -437,7 +446,10 @@ INLINE int keeps_port(struct nat_entry *flow)
 	return 1;
 }
 
-/* Returns the interface for the replies to a packet: where it arrived, unless a peer sent it over the network of the nodes. */
+/*
+ * Returns the interface for the replies to a packet. That is the arrival interface, unless a peer forwarded the packet
+ * over the nodes' private network.
+ */
 __attribute__((noinline)) __u32 reply_interface(struct nat_tuple *t, __u32 service, __u32 arrival)
 {
 	const struct nat_service *s = bpf_map_lookup_elem(&nat_services, &service);
@@ -488,7 +500,7 @@ INLINE int query_from_client(struct __sk_buff *skb, struct nat_scratch *s, __u32
 	return to_its_backend(skb, h, NULL, &s->flow);
 }
 
-/* A reply ends its query. One in fragments leaves that to QUERY_TIMEOUT. */
+/* A reply removes its query's entry. If the reply is fragmented, the entry stays until QUERY_TIMEOUT. */
 INLINE int reply_to_query(struct __sk_buff *skb, void *table, struct headers *h)
 {
 	const struct nat_entry *query = query_of(skb, h, table, &h->tuple);

@@ -16,22 +16,22 @@ var natCompiled []byte
 
 // Flags for NAT services.
 const (
-	ServedNAT = 0x40 // of Served: the rows steer the packets of this service
-	VIPNAT    = 0x80 // of a VIP: one of its ports has ServedNAT
+	ServedNAT = 0x40 // a Served flag: the rows steer this service's packets
+	VIPNAT    = 0x80 // a VIP flag: one of its ports has ServedNAT
 )
 
-// NATTuple has the addresses and ports of one direction of a flow, as its packets arrive. It is
-// the key of the flow table.
+// NATTuple holds the addresses and ports of one direction of a flow, as its packets arrive. It is the key of the flow
+// table.
 type NATTuple struct {
 	Src, Dst     Address
 	Sport, Dport [2]byte // network order
 	Protocol     uint8
 	Reply        bool   // backend to node; otherwise client to VIP
-	Query        uint16 // ID of a DNS query, in network order; 0: none
+	Query        uint16 // ID of a DNS query in network order, or 0
 }
 
-// NATEntry is a value of the flow table. The entry of the replies has only Other and Expires, unless it is that of
-// a DNS query, which has no other entry.
+// NATEntry is a value in the flow table. An entry for the reply direction uses only Other and Expires. A DNS query is
+// the exception: its reply entry is its only entry, and so holds the state.
 type NATEntry struct {
 	Other                     NATTuple // key of the other direction
 	Expires                   uint64   // monotonic ns
@@ -50,19 +50,21 @@ func (e *NATEntry) Closed() bool {
 	return e.ClientReset || e.BackendReset || e.ClientFIN && e.BackendFIN
 }
 
-// Spare reports whether the flow of a client gives up its port if no other one is free, as is_spare in nat_dns.h does.
+// Spare reports whether the flow must give up its source port when no other port is free. It mirrors is_spare in
+// nat_dns.h.
 func (e *NATEntry) Spare(client *NATTuple) bool {
 	return client.Protocol == unix.IPPROTO_UDP && client.Dport == [2]byte{0, 53} && e.Answered && e.SYNACK == 0
 }
 
-// NATService has the settings of a NAT service.
+// NATService holds the settings of a NAT service.
 type NATService struct {
 	IdleTimeout uint32 // seconds
-	MSS         uint32 // limit in SYN-ACKs; 0: none
+	MSS         uint32 // MSS limit in SYN-ACKs; 0 means none
 
-	// If the nodes have a network of their own: its interface, and the one to the clients. Otherwise 0.
+	// If the nodes have a private network, Tunnel is its interface and Clients is the client-facing interface.
+	// Otherwise both are 0.
 	Tunnel, Clients uint32
-	Network, Mask   Address // of the tunnel's interface
+	Network, Mask   Address // subnet of the tunnel interface
 }
 
 // NATPorts lists the source ports of flows: the first Count entries of Port.

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Datagrams to port 53 of a NAT service. Each comes from another port of its client and needs one
- * reply, so a source port for each until idle_timeout would permit only 300 per second.
+ * Datagrams to port 53 of a NAT service. Each DNS query comes from a different client port and needs only one reply. If
+ * every query held a source port until idle_timeout, only 300 queries per second would be possible.
  *
- * Queries share source ports, and the ID of a reply selects the client. Other datagrams begin ordinary
- * flows, which give up their port after the reply if no other one is free.
+ * So queries share source ports, and the DNS ID in a reply identifies the client. Other datagrams to port 53 open
+ * ordinary flows, which give up their port after the reply if no other port is free.
  */
 #pragma once
 
@@ -24,7 +24,10 @@ INLINE int is_to_dns(const struct nat_tuple *client)
 	return client->protocol == IPPROTO_UDP && client->dport == DNS_PORT;
 }
 
-/* Returns the ID of a standard query in one packet, or 0. Its 53 fixed bits tell it from a tunnel at this port. */
+/*
+ * Returns the ID of a standard, unfragmented DNS query, or 0. Checking 53 fixed header bits distinguishes a query from
+ * a tunnel that uses this port.
+ */
 INLINE __be16 query_id(struct __sk_buff *skb, const struct headers *h)
 {
 	struct dns_header dns;
@@ -59,7 +62,7 @@ INLINE struct nat_entry *query_of(struct __sk_buff *skb, const struct headers *h
 
 enum port_state {
 	PORT_HELD = 1,	/* a side has sent a second datagram */
-	PORT_TAKEN = 2,	/* by another flow */
+	PORT_TAKEN = 2,	/* another flow has taken the port */
 };
 
 /* The state of the source port of a flow to port 53. It begins as 0, and changes only once. */

@@ -19,18 +19,18 @@ struct nat_tuple {
 _Static_assert(sizeof(struct nat_tuple) == 40, "struct nat_tuple");
 
 /*
- * A flow has an entry for each direction. That of the client has the state. That of the replies
- * reserves the source port: until it expires, and as long as the entry of the client refers to it.
- * The directions may run on two CPUs at once, so each flag has its own byte.
+ * A flow has an entry for each direction. The client-side entry holds the state. The reply entry reserves the source
+ * port, both until it expires and for as long as the client-side entry refers to it. The two directions may run on two
+ * CPUs at once, so each flag has its own byte.
  *
- * A DNS query has only the entry of its reply, with the state. Its source port has a reservation
- * without a client, which all queries at that port share.
+ * A DNS query has only a reply entry, which holds the state. Its source port has a reservation without a client, shared
+ * by all queries on that port.
  */
 struct nat_entry {
 	struct nat_tuple other;	/* key of the other direction */
 	__u64 expires;		/* monotonic ns */
-	__u32 ifindex;		/* at which the last packet of the client arrived */
-	__u16 backend, life;	/* number and life of the backend */
+	__u32 ifindex;		/* interface on which the client's last packet arrived */
+	__u16 backend, life;	/* the backend's number and life counter */
 	__u32 syn_ack;		/* sequence number of the backend's SYN-ACK; for UDP, see port_state */
 	__u32 acknowledged;	/* last acknowledgement number of the backend */
 	__u8 answered;		/* the backend sent a packet */
@@ -61,7 +61,7 @@ struct {
 	struct nat_flows *values[];
 } nat_table SEC(".maps");
 
-/* The port of each backend of a NAT service, in host byte order; 0: the one that the client uses. */
+/* The port of each backend of a NAT service, in host byte order. 0 keeps the port that the client used. */
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u16, BACKENDS, 0) backend_ports SEC(".maps");
 
 INLINE void *this_nat_table(void)

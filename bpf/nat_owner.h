@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * The part of NAT services in the XDP program. The rows steer their packets like those of
- * listeners, with the flow table in place of the sockets. nat.c translates them at the owner.
+ * The XDP side of NAT services. Their packets are steered by row, like packets to listeners, but the flow table takes
+ * the place of the sockets. nat.c then translates them on the owning node.
  */
 #pragma once
 
@@ -15,8 +15,8 @@
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct nat_tuple, 1, 0) nat_key SEC(".maps");
 
 /*
- * Whether a segment belongs to a newer connection than a half-open or closed flow, because the client has
- * reused its port. Another node may have that connection. seq: the upper half of the sequence number.
+ * Whether a segment belongs to a newer connection than this half-open or closed flow, because the client has reused its
+ * port. Another node may have that connection. seq is the upper half of the sequence number.
  */
 INLINE int is_newer(const struct nat_entry *flow, __u16 seq)
 {
@@ -54,13 +54,13 @@ __attribute__((noinline)) int find_nat_flow(struct vip *vip, struct address *src
 }
 
 /*
- * Whether this node has the flow of a packet; for a SYN, whether it has the connection half-open.
- * NOT_NAT: the port belongs to no NAT service.
+ * Whether this node has the packet's flow. For a SYN, only a half-open connection counts. Returns NOT_NAT if the port
+ * does not belong to a NAT service.
  */
 INLINE int has_nat_flow(struct xdp_md *ctx, struct packet *p)
 {
 	const struct tcphdr *tcp = p->tcp ? header_at(ctx, p->tcp, sizeof(*tcp)) : NULL;
-	/* A function has at most five arguments. */
+	/* The fields are packed into one word, because a BPF function takes at most five arguments. */
 	__u64 transport = p->sport | (__u64)p->dport << 16 | (__u64)p->protocol << 32 | (__u64)p->kind << 40;
 
 	if (tcp)
@@ -77,9 +77,9 @@ INLINE __u32 unless_down(__u32 number)
 }
 
 /*
- * Returns the nodes that a datagram visits. A datagram does not show whether it
- * begins a flow, so the current owner comes last and takes every datagram that the others lack a
- * flow for. If the list has room, it comes first as well, so that its flows need no other node.
+ * Returns the nodes that a datagram visits. A datagram does not show whether it begins a flow, so the current owner
+ * comes last and accepts every datagram for which the others have no flow. If the list has room, the current owner also
+ * comes first, so that its own flows need no detour.
  */
 INLINE struct owners nat_datagram_owners(__u64 row, __u32 flags)
 {

@@ -22,14 +22,14 @@ HELPER(long, bpf_check_mtu, BPF_FUNC_check_mtu, void *ctx, __u32 ifindex, __u32 
 struct headers {
 	struct nat_tuple tuple;
 	__u32 l3, l4;		/* offsets in the frame */
-	__u32 end;		/* of the IP packet */
-	__u32 id;		/* of a fragment */
+	__u32 end;		/* offset of the end of the IP packet */
+	__u32 id;		/* fragment identification */
 	__u32 seq, ack;		/* TCP, host byte order */
 	__u8 flags;		/* TCP */
 	__u8 options;		/* the TCP header has options */
 	__u8 v4, ttl;
 	__u8 fragment, later;	/* later: not the first fragment */
-	__be16 query;		/* of a later fragment: message_id of the first one */
+	__be16 query;		/* for a later fragment, the message_id of the first fragment */
 };
 
 INLINE int drop(__u32 reason)
@@ -217,7 +217,7 @@ __attribute__((noinline)) int reply_too_big(struct __sk_buff *skb, __u32 mtu)
 	struct ethhdr *eth;
 	struct cursor c;
 
-	/* A packet that GRO merged has a pending TCP checksum. Its retransmission arrives alone. */
+	/* A packet that GRO merged has a pending TCP checksum, so it is dropped. Its retransmission arrives unmerged. */
 	if (skb->gso_size || !may_send_icmp() || bpf_skb_load_bytes(skb, L3, quote, sizeof(quote)) ||
 	    bpf_skb_change_tail(skb, L3 + size, 0) || bpf_skb_store_bytes(skb, L3 + size - quoted, quote, quoted, 0))
 		return drop(REASON_TOO_BIG);

@@ -85,7 +85,7 @@ __attribute__((noinline)) int send_marked(struct __sk_buff *skb)
 		   bpf_skb_load_bytes(skb, l3 + __builtin_offsetof(struct ipv6hdr, saddr), &ip6, sizeof(ip6))) {
 		return TCX_NEXT;
 	}
-	if (mark.magic[0] != MARK0 || mark.magic[1] != MARK1) {	/* of send_back */
+	if (mark.magic[0] != MARK0 || mark.magic[1] != MARK1) {	/* marked by send_back */
 		mark.magic[0] &= ~GROUP_BIT;
 		if (skb->pkt_type != TO_OTHER_HOST || bpf_skb_store_bytes(skb, ETH_ALEN, &mark, sizeof(mark), 0))
 			return TCX_NEXT;

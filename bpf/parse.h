@@ -9,9 +9,9 @@
 
 #define VLAN_TAGS 2
 #define EXTENSIONS 4
-#define EXTENSION_BYTES 0x7ff	/* of all extension headers together */
+#define EXTENSION_BYTES 0x7ff	/* limit for all extension headers together */
 #define TUNNEL_PORT be16(6080)	/* GUE */
-#define RETRANSMIT_WINDOW (1 << 24)	/* bytes from the start of a retransmitted segment to the expected one, at most */
+#define RETRANSMIT_WINDOW (1 << 24)	/* how many bytes a retransmission may lag behind the expected sequence number */
 
 enum kind {
 	KIND_SYN,		/* opens a connection */
@@ -24,19 +24,19 @@ enum kind {
 struct packet {
 	struct address src, dst;	/* as in packets of the client */
 	__be16 sport, dport;
-	__u8 protocol;			/* of the flow */
+	__u8 protocol;			/* the flow's protocol, even for an ICMP error */
 	__u8 kind;
 	struct macs *macs;		/* start of the frame */
 	__u64 l3;			/* offset of the (outer) IP header; 64 bits, so that the verifier tracks it */
-	__u16 length;			/* of the IP packet */
+	__u16 length;			/* IP packet length */
 	__u16 l4;			/* offset of the transport header */
 	struct vip *vip;
 	__u64 ip;			/* offset of its IP header */
-	__u32 ip_size;			/* of its fixed part, which tells the version */
-	__u64 tcp;			/* offset of the TCP header; 0: not TCP, or not the first fragment */
-	__u64 part;			/* identifies the fragmented packet; 0: not fragmented */
-	__u32 id;			/* of a PART */
-	__u32 offset;			/* of a PART, in units of 8 bytes */
+	__u32 ip_size;			/* size of the fixed IP header, which tells the version */
+	__u64 tcp;			/* offset of the TCP header; 0 if not TCP, or a later fragment */
+	__u64 part;			/* identifies the fragmented packet; 0 if not fragmented */
+	__u32 id;			/* fragment identification */
+	__u32 offset;			/* fragment offset, in units of 8 bytes */
 };
 
 INLINE int ip_version(const struct packet *p)
@@ -80,8 +80,8 @@ INLINE struct cursor frame_of(struct xdp_md *ctx)
 }
 
 /*
- * The offset of a header. The verifier does not know it, so it follows one path for headers at
- * different offsets; with pointers it would follow one for each.
+ * Returns the offset of a header, and hides its value from the verifier. The verifier then follows one path for all
+ * possible offsets, whereas with pointers it would follow one path for each.
  */
 INLINE __u64 offset_of(const struct packet *p, const void *header)
 {
@@ -118,7 +118,7 @@ struct vlan_header {
 	__u32 tag[VLAN_TAGS];
 };
 
-/* Returns the EtherType behind up to VLAN_TAGS tags; 0: truncated. */
+/* Returns the EtherType that follows up to VLAN_TAGS tags, or 0 if the frame is truncated. */
 INLINE __be16 take_ethernet(struct cursor *c, struct packet *p)
 {
 	struct ethhdr *eth = take(c, sizeof(*eth));

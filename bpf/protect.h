@@ -27,16 +27,17 @@ struct source {
 MAP_DEFINITION(BPF_MAP_TYPE_LPM_TRIE, struct source_key, struct source, SOURCES, BPF_F_NO_PREALLOC) sources SEC(".maps");
 
 /*
- * The networks in the files of protect.block. They may be millions, for which the trie would need a system call
- * and several cache misses each. User space writes an array, and replaces it as a whole:
- *
- *	0		a bit for each IPv4 /24, and for the last 24 bits of each IPv6 /32; 0: no address in it is listed
- *	LISTED_HEADER	the numbers of IPv4 and of IPv6 ranges
- *	LISTED_RANGES	the sorted ranges of IPv4, then those of IPv6: first and last address, as numbers
+ * The networks listed in the files of protect.block. There may be millions, and a trie would cost a system call and
+ * several cache misses for each. So user space writes an array and replaces it as a whole. The array has three
+ * sections.
+ *   - At 0 is a bitmap with a bit for each IPv4 /24, and for the last 24 bits of each IPv6 /32. A clear bit means that
+ *     no address in that network is listed.
+ *   - At LISTED_HEADER are the numbers of IPv4 ranges and of IPv6 ranges.
+ *   - At LISTED_RANGES are the sorted IPv4 ranges, then the IPv6 ranges, each as its first and last address.
  */
 #define LISTED_HEADER (1 << 16)
 #define LISTED_RANGES (LISTED_HEADER + 1)
-#define LISTED_STEPS 22	/* of the binary search */
+#define LISTED_STEPS 22	/* most steps that the binary search needs */
 
 struct list {
 	uint_field(type, BPF_MAP_TYPE_ARRAY);
@@ -54,7 +55,7 @@ struct {
 	struct list *values[];
 } listed SEC(".maps");
 
-/* Reports whether src is below the address in two words. */
+/* Reports whether src is below the address a, which is given as two 64-bit words. */
 INLINE int is_below(const struct address *src, const __u64 *a, int or_equal)
 {
 	const __u64 high = (__u64)be32(src->word[0]) << 32 | be32(src->word[1]);
@@ -97,7 +98,7 @@ INLINE int is_listed(const struct address *src)
 	return entry && !is_below(src, entry, 0) && is_below(src, entry + 2, 1);
 }
 
-/* Packets and SYNs per source and second; 0: no limit. */
+/* Limits on packets and SYNs per source and second. 0 means no limit. */
 struct limits {
 	__u32 packets, syns;
 	struct address ipv6_mask;	/* IPv6 addresses that agree in these bits are one source */
@@ -117,7 +118,10 @@ _Static_assert(sizeof(struct sent_since) == 16, "struct sent_since");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct limits, 1, 0) limits SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_LRU_HASH, struct address, struct sent_since, SENDERS, BPF_F_NO_COMMON_LRU) senders SEC(".maps");
 
-/* Counts a packet by IPv4 address or IPv6 network; returns the result for one above the limit, or 0. */
+/*
+ * Counts a packet against its IPv4 address or IPv6 network. Returns a drop result if it exceeds the limit, and 0
+ * otherwise.
+ */
 INLINE int over_limit(const struct address *src, __u32 syn, const struct limits *l)
 {
 	const struct clock *clock = this_clock();

@@ -35,8 +35,8 @@ int protect_socket(struct __sk_buff *skb)
 	if (!node || !clock || !(node->flags & NODE_GUARDED))
 		return KEEP_PACKET;
 	/*
-	 * A connection keeps this program and its maps after a migration or lbd detach. Their clock
-	 * has stopped then, so a source would never get a new allowance.
+	 * A connection keeps this program and its maps even after a migration or `lbd detach`. The clock in those maps has
+	 * stopped by then, so a source's rate limit would never be reset.
 	 */
 	if ((__s64)(bpf_ktime_get_coarse_ns() - clock->now) > (__s64)SECOND)
 		return KEEP_PACKET;

@@ -14,8 +14,8 @@
 
 #define ETH_P_RETURNED 0x88b5	/* local experimental EtherType 1 (IEEE 802) */
 #define ON_LINK_TTL 255		/* a packet that arrives with it has passed no router (RFC 5082) */
-#define WHOLE_PACKET 1168	/* bytes that fit into a message of 1280 */
-#define CUT_PACKET 128		/* bytes of a longer packet; the client retransmits it */
+#define WHOLE_PACKET 1168	/* the longest packet that fits into a 1280-byte message */
+#define CUT_PACKET 128		/* a longer packet is cut to this size; the client retransmits it */
 
 /* Types of messages, in gue.protocol. */
 enum {
@@ -39,7 +39,7 @@ struct segment {
 struct query {
 	struct gue gue;
 	__u8 flags;		/* QUERY_* */
-	__u8 account;		/* that pays for the search */
+	__u8 account;		/* the budget account that pays for the search */
 	__u16 step;		/* backends that were asked or skipped */
 	__u32 tag;		/* an answer repeats it; see search_tag */
 	struct segment segment;
@@ -53,8 +53,8 @@ _Static_assert(sizeof(struct query) == 64, "struct query");
 
 /* The settings of agent.c. */
 struct agent {
-	__u32 role;		/* AGENT_*; 0: the host is no backend */
-	__u32 mtu;		/* longest packet that fits into a tunnel to this host; 0: no tunnels */
+	__u32 role;		/* AGENT_*, or 0 if the host is not a backend */
+	__u32 mtu;		/* longest packet that fits into a tunnel to this host; 0 without tunnels */
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct agent, 1, 0) agent SEC(".maps");
@@ -93,9 +93,9 @@ INLINE void write_envelope(void *at, const int v4, const struct address *from, c
 }
 
 /*
- * A host has adopted the connections that it serves without a socket that the programs see, as for a
- * container. Their entries in the flow table have the upper bits of the client's sequence number, so
- * that they do not match a later connection with the same addresses and ports.
+ * A host adopts the connections that it serves without a socket visible to these programs, for example connections that
+ * end in a container. An adopted connection's flow table entry stores the upper bits of the client's sequence number,
+ * so that it does not match a later connection with the same addresses and ports.
  */
 #define SEQUENCE_SHIFT 18
 #define SEQUENCE_NEAR 256	/* 64 MiB */

@@ -19,17 +19,17 @@ const (
 	QUICLive    = 256
 )
 
-// QUICBind has what the program for one UDP address needs to know.
+// QUICBind holds the settings for the program of one UDP address.
 type QUICBind struct {
-	Key    [8]QUICKey // by their numbers in connection IDs
-	Live   uint64     // length of Socket
+	Key    [8]QUICKey // indexed by the key number in a connection ID
+	Live   uint64     // entries of Socket in use
 	Socket [QUICLive]uint16
 }
 
-// QUICKey reads the connection IDs of one key.
+// QUICKey holds what is needed to decode the connection IDs made with one key.
 type QUICKey struct {
 	Hash [2]uint64
-	Node uint64 // the number of this node in them
+	Node uint64 // this node's number in those IDs
 }
 
 // ServedQUIC is a flag of Served: connection IDs select the node.
@@ -38,10 +38,10 @@ const ServedQUIC = 0x80
 // QUICSettings apply to the packets to all ports with ServedQUIC.
 type QUICSettings struct {
 	Key     QUICKey
-	Longest uint64 // bytes of an IP packet that fits into the tunnel to every peer; 0: no limit
+	Longest uint64 // longest IP packet that fits into the tunnel to every peer; 0 means no limit
 }
 
-// QUICCopy returns the place and the value in quic_copies for an entry of quic_nodes.
+// QUICCopy returns the index and the value in quic_copies for an entry of quic_nodes.
 func QUICCopy(number, peer uint32) (place uint32, value uint64) {
 	const copies = 4096
 	return number % copies, uint64(number)<<32 | uint64(peer)

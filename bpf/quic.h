@@ -14,7 +14,7 @@ struct quic_key {
 	__u64 node;	/* the number of this node in IDs of the key */
 };
 
-/* Returns the destination ID in the first QUIC_HEAD bytes of a packet; NULL: it has another length. */
+/* Returns the destination ID from the first QUIC_HEAD bytes of a packet, or NULL if the ID has a different length. */
 INLINE const __u8 *quic_id(const __u8 *head)
 {
 	if (!(head[0] & QUIC_LONG))

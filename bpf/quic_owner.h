@@ -12,17 +12,17 @@
 
 struct quic_settings {
 	struct quic_key key;
-	__u64 longest;	/* IP packet that fits into the tunnel to every peer; 0: no limit */
+	__u64 longest;	/* longest IP packet that fits into the tunnel to every peer; 0 means no limit */
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct quic_settings, 1, 0) quic_settings SEC(".maps");
 
-/* The peer for the number of a node in IDs; 0: several members have this number. */
+/* Maps the node number in a connection ID to a peer. The value is 0 if several members have this number. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u32, __u32, 2 * PEERS, 0) quic_nodes SEC(".maps");
 
 /*
- * Copies of its entries, by the low bits of the number: number << 32 | peer, or 0. They save the
- * lookup in the hash map for all peers but those whose bits another one has as well.
+ * A cache of quic_nodes, indexed by the low bits of the node number. Each entry is number << 32 | peer, or 0. It saves
+ * the hash map lookup, except for peers whose low bits collide.
  */
 #define QUIC_COPIES 4096
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u64, QUIC_COPIES, BPF_F_MMAPABLE) quic_copies SEC(".maps");
@@ -61,7 +61,10 @@ __attribute__((noinline)) int steer_by_id(struct xdp_md *ctx, __u32 l3, __u32 l4
 	p.l3 = p.ip = (__u16)l3;
 	p.length = length;
 	p.ip_size = flags >> DATAGRAM_IP_SIZE;
-	/* Also for this node: else probes find a size that fails once a router selects another node. */
+	/*
+	 * The limit also applies to this node's own connections. Otherwise path MTU probes would find a size that fails
+	 * once the router selects another node.
+	 */
 	if (unlikely(quic->longest && p.length > quic->longest))
 		return too_big(ctx, &p, ip_version(&p), p.length, quic->longest);
 	id = quic_id(head);
@@ -127,7 +130,7 @@ __attribute__((noinline)) __u64 hash_of_datagram(struct xdp_md *ctx, __u32 l3, _
 	return flow_hash(node, &src, &dst, udp->source, udp->dest, IPPROTO_UDP);
 }
 
-/* Returns the peer that accepts a new connection; 0: none. flags: SERVED_*. */
+/* Returns the peer that accepts a new connection, or 0. flags holds SERVED_* bits. */
 INLINE __u32 owner_of_new(__u64 hash, __u32 flags)
 {
 	__u32 row = row_of(hash);

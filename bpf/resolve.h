@@ -13,8 +13,8 @@
 
 #define NEIGHBOURS 8192	/* VIPs on all interfaces */
 /*
- * ns since an event loop last ran. Workers record that every 250 ms. A peer takes over the VIPs of a
- * dead node after 1 s at the earliest, and repeats its announcement 0.5 s later.
+ * The event loops count as failed after this many ns without running. Workers record that they run every 250 ms. A peer
+ * takes over a dead node's VIPs after 1 s at the earliest, and repeats its announcement 0.5 s later.
  */
 #define LOOPS_FAILED_AFTER (1500ULL * 1000000)
 
@@ -25,7 +25,7 @@ struct neighbour {
 _Static_assert(sizeof(struct neighbour) == 20, "struct neighbour");
 
 struct neighbour_reply {
-	__u8 mac[ETH_ALEN];	/* of the interface */
+	__u8 mac[ETH_ALEN];	/* the interface's address */
 	__u16 unused;
 };
 _Static_assert(sizeof(struct neighbour_reply) == 8, "struct neighbour_reply");

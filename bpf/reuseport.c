@@ -10,11 +10,11 @@
 
 #define QUIC_SOCKETS 4096
 #define QUIC_LIVE 256
-#define TRIES 8	/* live sockets to try while the list still has closed ones */
+#define TRIES 8	/* sockets to try, in case the list still includes closed ones */
 
 struct quic_bind {
-	struct quic_key key[QUIC_KEYS];	/* by their numbers in IDs */
-	__u64 live;	/* length of socket */
+	struct quic_key key[QUIC_KEYS];	/* indexed by the key number in a connection ID */
+	__u64 live;	/* entries of socket[] in use */
 	__u16 socket[QUIC_LIVE];	/* those that accept new connections */
 };
 
@@ -26,7 +26,7 @@ INLINE int select_socket(struct sk_reuseport_md *ctx, __u32 socket)
 	return !bpf_sk_select_reuseport(ctx, &quic_sockets, &socket, 0);
 }
 
-/* Reads the ID that the client copied from this node; false: another ID. */
+/* Selects the socket that the connection ID names. Returns false if this node did not issue the ID. */
 INLINE int select_by_id(struct sk_reuseport_md *ctx, const struct quic_bind *bind)
 {
 	const struct quic_key *key;

@@ -25,10 +25,10 @@ const OrderLength = 2042
 
 // Order lists the backends of a TCP service that keep their connections and answer queries.
 type Order struct {
-	Digest     uint32 // of the other fields
+	Digest     uint32 // checksum of the other fields
 	Count      uint16 // entries of Backend in use
-	Here       uint16 // the backend on this node, which is not among them; 0: none
-	Incomplete uint32 // 1: other backends keep connections as well
+	Here       uint16 // the backend on this node, which is not listed in Backend, or 0
+	Incomplete uint32 // 1 if unlisted backends also keep connections
 	Backend    [OrderLength]uint16
 }
 
@@ -42,7 +42,7 @@ type Query struct {
 	Segment Segment
 }
 
-// Segment has the headers of a client's segment.
+// Segment holds the headers of a client's segment.
 type Segment struct {
 	Src, Dst Address
 	TCP      [20]byte
@@ -62,8 +62,8 @@ const (
 	AgentOnNode            // a node that is a backend of its own services
 )
 
-// Agent has the settings of the programs of a backend.
+// Agent holds the settings for the programs on a backend.
 type Agent struct {
-	Role uint32 // 0: the host is no backend
-	MTU  uint32 // longest packet that fits into a tunnel to this host; 0: no tunnels
+	Role uint32 // 0 if the host is not a backend
+	MTU  uint32 // longest packet that fits into a tunnel to this host; 0 without tunnels
 }

@@ -2,12 +2,12 @@
 /*
  * Packets to a service whose backends reply directly, and the search for TCP connections.
  *
- * The ring names a backend only for new connections. After a change it sends some segments to the
- * wrong one, whose agent returns them. The node then asks one backend after the other, and records the
- * one that has the connection. The message has the whole state of a search.
+ * The ring names the right backend only for new connections. After the pool changes, it sends some segments of existing
+ * connections to the wrong backend, whose agent returns them. The node then asks the backends one after another, and
+ * records the one that has the connection. The whole state of a search travels in the message.
  *
- * Invariant: a segment reaches a kernel only if that has its connection, or if all backends have denied
- * it. Only silent backends are an exception, because they cannot deny anything.
+ * Invariant: a segment reaches a backend's kernel only if that kernel has its connection, or if all backends have
+ * denied having it. Silent backends are the only exception, because they cannot deny anything.
  */
 #pragma once
 
@@ -15,27 +15,29 @@
 #include "selection.h"
 
 #define ORDER_LENGTH 2042
-#define TAG_DOMAIN 255	/* a reserved protocol number, so that a tag reveals the hash of no flow */
-#define RESET_STEPS 8	/* of the search for an RST, which clients often send after a connection has ended */
+#define TAG_DOMAIN 255	/* a reserved protocol number, so that a tag never reveals a real flow's hash */
+#define RESET_STEPS 8	/* search limit for an RST, which clients often send after a connection has ended */
 
 /* The backends of a TCP service that keep their connections and answer queries. */
 struct order {
-	__u32 digest;		/* of the other fields */
+	__u32 digest;		/* checksum of the other fields */
 	__u16 count;		/* entries of backend[] in use */
-	__u16 here;		/* the backend on this node, which is not among them; 0: none */
-	__u32 incomplete;	/* other backends keep connections as well */
+	__u16 here;		/* the backend on this node, which is not listed in backend[], or 0 */
+	__u32 incomplete;	/* unlisted backends also keep connections */
 	__u16 backend[ORDER_LENGTH];
 };
 _Static_assert(sizeof(struct order) == 4096, "struct order");
 
-/* By service. An update of a hash map replaces a value in one step. */
+/* Keyed by service number. It is a hash map, because that replaces a value atomically. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u32, struct order, SERVICES, BPF_F_NO_PREALLOC) orders SEC(".maps");
 
 /*
- * The budget of queries, as times until which accounts are spent (the virtual scheduling of ITU-T I.371). All
- * clients use account 0 first. Then the address of a client selects one of the others, which
- * together have the same rate. The query to the previous backend is free, so that no flood stalls the connections
- * that one change has moved. A search that has begun to ask the others always continues.
+ * The rate limit on queries. Each account stores the time until which its budget is spent (the virtual scheduling
+ * algorithm of ITU-T I.371). All clients draw on account 0 first. When that is exhausted, a client's address selects
+ * one of the other accounts, which together have the same rate again.
+ *
+ * The query to the previous backend is free, so that a flood cannot stall the connections that a single change has
+ * moved. A search that has begun to ask the other backends always continues.
  */
 #define SHARES 64
 #define QUERY_COST 20000ULL		/* ns: 50 000 queries per second */
@@ -45,7 +47,7 @@ MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, __u64, 1 + SHARES, 0) accounts SEC(".m
 /* The current message; the stack has no room for it. */
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct query, 1, 0) message SEC(".maps");
 
-/* The next step for a packet is the number of a backend, with or without ASK, or DROP_FOR a reason. */
+/* The next step for a packet is either a backend number, with ASK set for a query, or DROP_FOR(reason). */
 #define ASK 0x10000
 #define DROP_FOR(reason) ((reason) << 24)
 
@@ -67,7 +69,10 @@ INLINE int is_from_backend(struct xdp_md *ctx)
 	return eth && bpf_map_lookup_elem(&backend_macs, eth->h_source);
 }
 
-/* Whether no agent would return the packet if its backend were the wrong one. selected may have RECORDED. */
+/*
+ * Whether this node must search first, because no agent would return the packet if selected were the wrong backend.
+ * selected may include RECORDED.
+ */
 INLINE int needs_search(const struct flow *f, __u32 selected)
 {
 	const struct backend *b = backend_of(selected & 0xffff);
@@ -90,7 +95,7 @@ __attribute__((noinline)) int serve(struct xdp_md *ctx, struct flow *f)
 	s = bpf_map_lookup_elem(&services, &service);
 	if (!s)
 		return pass_or_drop(REASON_NO_BACKEND);
-	if (unlikely(s->flags & SERVICE_SHARED) && is_from_backend(ctx))	/* that node has selected this one */
+	if (unlikely(s->flags & SERVICE_SHARED) && is_from_backend(ctx))	/* the sending node has already selected this backend */
 		return pass_or_drop(REASON_SERVED_HERE);
 	step = unlikely(f->later) ? owner_of_part(f->part) : 0;
 	if (!step && !(f->later && f->protocol == IPPROTO_TCP))	/* a UDP fragment may overtake the first one */
@@ -170,7 +175,7 @@ INLINE __u32 begin_search(struct xdp_md *ctx, struct flow *f, struct query *q, _
 	return next_step(f, q, selected);
 }
 
-/* Returns the backend that had the place of the flow before, if it can be asked. */
+/* Returns the backend that previously held the flow's ring position, or 0 if it cannot be asked. */
 INLINE __u32 previous_backend(const struct flow *f)
 {
 	const struct place *place = place_of(f->service, f->place);
@@ -202,7 +207,7 @@ INLINE __u32 end_search(struct flow *f, struct query *q, const struct order *ord
 	return selected | ASK;
 }
 
-/* Step 0 asks the previous backend of the place, and step n backend n of the order. */
+/* Step 0 asks the previous backend of the ring position, and step n asks the nth backend in the order. */
 __attribute__((noinline)) __u32 next_step(struct flow *f, struct query *q, __u32 selected)
 {
 	const struct order *order;
@@ -273,8 +278,9 @@ INLINE int take_step(struct xdp_md *ctx, struct flow *f, const struct service *s
 }
 
 /*
- * Returns the offset of the GUE header in a frame with a datagram from or to TUNNEL_PORT, and
- * its sender; or of the query in a returned frame, without a sender. 0: it is another frame.
+ * Locates an agent's message. For a datagram from or to TUNNEL_PORT, it returns the offset of the GUE header and sets
+ * sender. For a returned frame, it returns the offset of the query and clears sender. For any other frame, it returns
+ * 0.
  */
 __attribute__((noinline)) __u32 find_message(struct xdp_md *ctx, __u32 l3, struct address *sender)
 {
@@ -305,8 +311,8 @@ __attribute__((noinline)) __u32 find_message(struct xdp_md *ctx, __u32 l3, struc
 }
 
 /*
- * Whether a message has carried the whole segment that it describes. No other packet may leave,
- * because the sender could address any port or host, or pass the limit of SYNs. It sets f->length.
+ * Whether a message carries the whole segment that it describes. No other packet may be forwarded, because its sender
+ * could then reach any port or host, or bypass the SYN limit. Sets f->length.
  */
 __attribute__((noinline)) int has_segment(struct xdp_md *ctx, struct flow *f)
 {
@@ -325,7 +331,7 @@ __attribute__((noinline)) int has_segment(struct xdp_md *ctx, struct flow *f)
 	return tcp && tcp->source == f->sport && tcp->dest == f->dport && !(flags_of(tcp) & SYN) && is_whole(ctx, f->l3 + f->length);
 }
 
-/* Describes the segment of a message in f. Its service is 0 if it has none that can search. */
+/* Fills in f from the segment in a message. f->service is 0 unless the segment is for a service that searches. */
 __attribute__((noinline)) int read_segment(struct flow *f, struct segment *s)
 {
 	const struct node *node = this_node();
@@ -345,7 +351,7 @@ __attribute__((noinline)) int read_segment(struct flow *f, struct segment *s)
 	return 0;
 }
 
-/* Shows user space that the answer to its probe has passed this program, as those of searches must. */
+/* Marks the answer to a probe, so that user space knows that it passed this program, as the answers to searches must. */
 INLINE int confirm_probe(struct xdp_md *ctx, __u32 offset)
 {
 	struct { struct udphdr udp; struct gue gue; } *at = header_at(ctx, offset - sizeof(at->udp), sizeof(*at));
@@ -370,8 +376,8 @@ INLINE int strip_message(struct xdp_md *ctx, __u32 offset)
 }
 
 /*
- * Handles the message of the agent on a backend of its service. Returns 0 for other frames. A node that is
- * a backend passes the queries and GUE packets of other nodes to its own agent.
+ * Handles a message from the agent on one of a service's backends. Returns 0 for other frames. A node that is itself a
+ * backend passes other nodes' queries and GUE packets to its own agent.
  */
 __attribute__((noinline)) int from_agent(struct xdp_md *ctx, __u32 l3)
 {

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Selects the backend for a packet to a service: the one in the flow table, or else the one in its
- * place of the ring. The table has UDP sessions, clients with affinity, and the TCP connections that a
- * search has found. Other connections need no lookup, because their places are not marked.
+ * Selects the backend for a packet to a service. The flow table is consulted first, and then the ring. The table holds
+ * UDP sessions, clients with affinity, and the TCP connections that a search has found. Other connections skip the
+ * table lookup, because their ring positions are not marked.
  */
 #pragma once
 
@@ -10,12 +10,13 @@
 #include "service.h"
 
 #define CONNECTION_TIMEOUT 10000	/* FLOW_TICKs, 3 h: longer than the usual interval of keepalives */
-#define RECORDED 0x10000		/* beside the number of a backend: the table has the flow */
-#define ELSEWHERE BACKENDS		/* in place of the number of a backend: on a host that the service lacks */
+#define RECORDED 0x10000		/* flag on a backend number: the flow is in the table */
+#define ELSEWHERE BACKENDS		/* a pseudo backend number: the service has no backend on that host */
 
 /*
- * Returns the backend of an entry if it has one of these flags, and counts the entry as used. The entry may be that
- * of an earlier connection, which a backend that has failed cannot deny. So RECORDED is omitted once per tick.
+ * Returns the backend in a flow table entry if the backend has one of these flags, and marks the entry as used. The
+ * entry may be left over from an earlier connection, and a failed backend cannot deny having that connection. So for
+ * such a backend, RECORDED is left out once per tick, which triggers a new search.
  */
 INLINE __u32 recorded_backend(__u64 key, __u32 service, __u32 timeout, __u32 flags, __u32 now)
 {
@@ -34,7 +35,7 @@ INLINE __u32 recorded_backend(__u64 key, __u32 service, __u32 timeout, __u32 fla
 	return (entry & FLOW_VALUE) | RECORDED;
 }
 
-/* The backend of a UDP session. A datagram without one begins it at the backend chosen. */
+/* Returns the backend of a UDP session. A datagram that has no session starts one at the backend `chosen`. */
 __attribute__((noinline)) __u32 backend_of_session(__u64 hash, __u32 service, __u32 timeout, __u32 chosen, __u32 kind)
 {
 	const __u32 number = recorded_backend(hash, service, timeout, BACKEND_KEEPS, flow_time()) & FLOW_VALUE;
@@ -45,8 +46,8 @@ __attribute__((noinline)) __u32 backend_of_session(__u64 hash, __u32 service, __
 }
 
 /*
- * As recorded_backend, for a TCP connection in a marked place. A mark outlasts the entries of its place, so
- * each SYN removes the entry of an earlier connection with the same addresses and ports.
+ * Like recorded_backend, for a TCP connection in a marked ring position. The mark outlasts the position's entries, so
+ * every SYN gets here and removes the entry of any earlier connection with the same addresses and ports.
  */
 __attribute__((noinline)) __u32 backend_of_connection(__u64 hash, __u32 service, struct place *place, __u32 kind)
 {
@@ -76,7 +77,7 @@ INLINE void record_connection(const struct flow *f, __u32 value)
 	}
 }
 
-/* Returns the backend of a service on the host of another backend, or ELSEWHERE. */
+/* Returns the service's backend that runs on the same host as backend `number`, or ELSEWHERE. */
 __attribute__((noinline)) __u32 backend_on_same_host(__u32 number, __u32 service)
 {
 	const struct backend *b = backend_of(number);
@@ -91,7 +92,10 @@ __attribute__((noinline)) int share_host(__u32 one, __u32 other)
 	return a && b && is_address((const void *)&a->address, &b->address);
 }
 
-/* Returns the backend that an entry of any service names, with the timeout of that service in the upper half; 0 after that time. */
+/*
+ * Returns the backend in an entry, whichever service it belongs to, with that service's timeout in the upper half.
+ * Returns 0 if the entry has timed out.
+ */
 __attribute__((noinline)) __u32 shared_backend(__u64 key)
 {
 	const __u64 *found = find_flow(key), entry = found ? *found : 0;
@@ -105,9 +109,9 @@ __attribute__((noinline)) __u32 shared_backend(__u64 key)
 }
 
 /*
- * The backend of a client with affinity. The client has an entry for the service, and one for the address of the VIP.
- * New flows follow the second one, so a client that has had to leave its host at one port leaves it at all ports.
- * It lasts for the longest timeout of these services.
+ * Returns the backend for a client with affinity. The client has one entry for the service and one for the VIP address.
+ * New flows follow the address entry, so a client that had to move to another host on one port moves on all ports. The
+ * address entry lasts for the longest timeout among those services.
  */
 __attribute__((noinline)) __u32 backend_of_client(struct flow *f, __u32 timeout, __u32 chosen)
 {
@@ -141,7 +145,7 @@ __attribute__((noinline)) __u32 backend_of_client(struct flow *f, __u32 timeout,
 	return chosen;
 }
 
-/* Returns the hash that selects the place of a flow. */
+/* Returns the hash that selects a flow's ring position. */
 __attribute__((noinline)) __u64 place_hash(struct flow *f, __u32 flags)
 {
 	const struct node *node = this_node();
@@ -152,7 +156,10 @@ __attribute__((noinline)) __u64 place_hash(struct flow *f, __u32 flags)
 	return flags & SERVICE_BY_CLIENT ? flow_hash_of(6, node, &f->src, &none, 0, 0, 0) : f->hash;
 }
 
-/* Returns the number of a backend, or 0, and RECORDED for a TCP connection. It sets f->place. */
+/*
+ * Returns a backend number, or 0 if there is none. RECORDED is set if a TCP connection was found in the table. Sets
+ * f->place.
+ */
 INLINE __u32 select_backend(struct flow *f, const struct service *s)
 {
 	struct place *place;

@@ -3,7 +3,7 @@ package bpf
 // Limits of the services' maps.
 const (
 	Services = 512
-	Backends = 16384 // of all services
+	Backends = 16384 // across all services
 )
 
 // Ways to forward the packets of a service to its backends.
@@ -18,14 +18,14 @@ const (
 const (
 	ServiceByClient = 1 << iota // all flows of a client go to one backend
 	ServiceTracks               // a backend is silent, so the flow table gets every connection
-	ServiceShared               // l2 with a backend on this node, which also gets the frames of other nodes
+	ServiceShared               // l2 service with a backend on this node, so other nodes send frames here
 )
 
 // Service is an L4 service.
 type Service struct {
 	Forward uint8
 	Flags   uint8
-	Timeout uint16 // of an idle UDP session or client, in FlowTicks; 0: none
+	Timeout uint16 // idle timeout of a UDP session or client, in FlowTicks; 0 means none
 }
 
 // Host is the host of a backend. Service 0 stands for all services whose backends reply directly.
@@ -48,10 +48,10 @@ const (
 	SourceTrusted
 )
 
-// Source has the flags of a prefix.
+// Source holds the flags of a prefix.
 type Source struct{ Flags uint32 }
 
-// Limits has the packets and SYNs per source and second; 0: no limit.
+// Limits bounds the packets and SYNs per source and second. 0 means no limit.
 type Limits struct {
 	Packets, SYNs uint32
 	IPv6Mask      Address // IPv6 addresses that agree in these bits are one source
@@ -93,7 +93,7 @@ type Backend struct {
 type Flow struct {
 	Src, Dst Address
 	Hash     uint64
-	Place    uint64 // the hash that selects its place in the ring
+	Place    uint64 // the hash that selects its ring position
 	_        uint64
 	Service  uint32
 	_        [20]byte

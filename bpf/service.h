@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * L4 services: their maps, and the way of a packet to a backend that replies to the client
- * directly. selection.h selects the backend, and search.h corrects that choice.
+ * The maps of L4 services, and the code that sends a packet to a backend that replies directly to the client.
+ * selection.h selects the backend, and search.h corrects that choice.
  */
 #pragma once
 
@@ -10,8 +10,8 @@
 #include "icmp.h"
 #include "protect.h"
 
-#define SERVICES 512		/* number 0: none */
-#define BACKENDS 16384		/* of all services; number 0: none */
+#define SERVICES 512		/* number 0 means none */
+#define BACKENDS 16384		/* across all services; number 0 means none */
 
 enum forward {
 	FORWARD_IPIP = 1,	/* IP in IP, both versions */
@@ -22,12 +22,12 @@ enum forward {
 
 #define SERVICE_BY_CLIENT 1	/* all flows of a client go to one backend */
 #define SERVICE_TRACKS 2	/* a backend is silent, so the flow table gets every connection */
-#define SERVICE_SHARED 4	/* l2 with a backend on this node, which also gets the frames of other nodes */
+#define SERVICE_SHARED 4	/* l2 service with a backend on this node, so other nodes send frames here */
 
 struct service {
 	__u8 forward;
 	__u8 flags;		/* SERVICE_* */
-	__u16 timeout;		/* of an idle UDP session or client, in FLOW_TICKs; 0: none */
+	__u16 timeout;		/* idle timeout of a UDP session or client, in FLOW_TICKs; 0 means none */
 };
 _Static_assert(sizeof(struct service) == 4, "struct service");
 
@@ -43,9 +43,9 @@ _Static_assert(sizeof(struct service) == 4, "struct service");
 struct backend {
 	struct address address;
 	struct address source;	/* source address of tunnel packets */
-	__u64 valid_until;	/* of the path (monotonic ns) */
+	__u64 valid_until;	/* when the next hop expires (monotonic ns) */
 	__u32 ifindex;
-	__u16 mtu;		/* of the path: longest outer IP packet */
+	__u16 mtu;		/* path MTU, which limits the outer IP packet */
 	__u16 flags;		/* BACKEND_* */
 	struct macs macs;
 	__u16 service;		/* number of its service */
@@ -67,19 +67,19 @@ struct host {
 };
 _Static_assert(sizeof(struct host) == 20, "struct host");
 
-/* A place of a Maglev ring. User space writes the backends, and the programs write the mark. */
+/* One position in a Maglev ring. User space writes the backends, and the programs write the mark. */
 struct place {
-	__u16 backend;		/* for new flows; 0: none */
-	__u16 previous;		/* a search begins there; 0: none */
-	__u32 marked;		/* when a connection of this place last used the flow table; 0: none is in it */
+	__u16 backend;		/* the backend for new flows, or 0 */
+	__u16 previous;		/* the backend that a search asks first, or 0 */
+	__u32 marked;		/* when a connection here last used the flow table; 0 if none is in it */
 };
 
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct service, SERVICES, 0) services SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_ARRAY, __u32, struct backend, BACKENDS, BPF_F_MMAPABLE) backends SEC(".maps");
 MAP_DEFINITION(BPF_MAP_TYPE_PERCPU_ARRAY, __u32, struct traffic, BACKENDS, 0) traffic SEC(".maps");
-/* The number of a backend of the service on that host. Service 0 stands for all that reply directly. */
+/* Maps a host and service to the number of a backend there. Service 0 stands for all services that reply directly. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, struct host, __u32, 2 * BACKENDS, BPF_F_NO_PREALLOC) hosts SEC(".maps");
-/* The MAC addresses of the other backends of the services with SERVICE_SHARED. */
+/* The MAC addresses of the other backends in services with SERVICE_SHARED. */
 MAP_DEFINITION(BPF_MAP_TYPE_HASH, __u8[ETH_ALEN], __u8, BACKENDS, BPF_F_NO_PREALLOC) backend_macs SEC(".maps");
 
 /* Its values are struct place. */
@@ -133,7 +133,7 @@ INLINE void count_traffic(__u32 number, __u32 length, __u32 kind)
 		t->connections++;
 }
 
-/* Bytes that a tunnel adds. outer4: the backend has an IPv4 address. */
+/* Returns the bytes that a tunnel adds. outer4 is true if the backend has an IPv4 address. */
 INLINE __u32 tunnel_size(int outer4, __u32 forward)
 {
 	__u32 size = outer4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
@@ -277,7 +277,7 @@ INLINE int forward_to(struct xdp_md *ctx, const struct flow *f, const struct bac
 	if (forward == FORWARD_L2)
 		return to_backend(ctx, &arrived, b, type, length, number, REASON_SERVED);
 
-	/* The longer tunnel: behind the shorter one, the bytes belong to the IP header of the packet. */
+	/* Check the bounds for GUE, the longer header. With IPIP, the extra bytes are part of the packet's own IP header. */
 	ip = header_at(ctx, sizeof(struct ethhdr), v4 ? tunnel_size(1, FORWARD_GUE) : tunnel_size(0, FORWARD_GUE));
 	if (!ip)
 		return pass_or_drop(REASON_HEADROOM);

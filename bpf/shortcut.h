@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Steps 1 and 2 for plain packets: TCP or UDP behind an IP header without options, in a frame without
- * VLAN tags. Their headers have constant offsets. A plain packet to an L4 service leaves here if the path
- * to its backend is known. It calls only the two helpers that send it,
- * and before Linux 6.10 the lookups of its two counters.
+ * Steps 1 and 2 for plain packets, which are TCP or UDP behind an IP header without options, in a frame without VLAN
+ * tags. Their headers are at constant offsets. A plain packet to an L4 service is sent from here if the path to its
+ * backend is known. That takes only the two helper calls that send it, plus two counter lookups before Linux 6.10.
  *
- * The general code has the same result for every packet; a test of package l4 compares the two.
- * Arguments that are const get constants, so each IP version and kind of tunnel has its own code.
+ * The general code gives the same result for every packet, and a test in package l4 compares the two. Callers pass
+ * constants for the const arguments, so each IP version and tunnel type is compiled to its own code.
  */
 #pragma once
 
@@ -50,7 +49,10 @@ INLINE struct address plain_destination(struct cursor c, const int version)
 	return version == 4 ? mapped(((struct iphdr *)ip)->daddr) : plain_address(&((struct ipv6hdr *)ip)->daddr);
 }
 
-/* Whether the frame has a plain packet of that version. One to this node may be in a tunnel. */
+/*
+ * Whether the frame holds a plain packet of that IP version. A packet to this node's own address never counts, because
+ * it may be a tunnel packet.
+ */
 INLINE int is_plain(struct cursor c, const struct node *node, const int version)
 {
 	const __be16 *type = c.at + sizeof(struct macs);

@@ -19,7 +19,7 @@ INLINE struct address address_by_family(int family, __u32 ip4, const __u32 *ip6)
 	return (struct address){ { ip6[0], ip6[1], ip6[2], ip6[3] } };
 }
 
-/* The most specific bind: this address, every IPv4 address, every address. */
+/* Returns the most specific bind. It tries the exact address, then 0.0.0.0, then ::. */
 INLINE struct bind *find_bind(const struct bpf_sk_lookup *ctx, const struct address *local)
 {
 	struct bind_key key = {

@@ -69,7 +69,7 @@ __attribute__((noinline)) __u64 served_after_first(struct vip *vip, __u32 port, 
 	return vip ? search_ports(vip, 1, port, protocol) : NOT_SERVED;
 }
 
-/* Returns the service at a port (0: the workers), and SERVED_* << 32. */
+/* Returns the service number at a port, or 0 for the workers, with the SERVED_* flags in the upper 32 bits. */
 INLINE __u64 served_at(struct vip *vip, __be16 port, __u8 protocol)
 {
 	if (likely(vip->ports && is_at(&vip->port[0], port, protocol)))
@@ -89,8 +89,8 @@ INLINE __u32 nat_service(__u64 served)
 }
 
 /*
- * Returns the number of any other service, or 0 if the rows steer the packet. A branch would add
- * 40 % to the work of the verifier of Linux 6.1.
+ * Returns the service number if the service's backends reply directly, or 0 if the rows steer the packet. It avoids a
+ * branch, which would add 40 % to the verifier's work on Linux 6.1.
  */
 INLINE __u32 direct_service(__u64 served)
 {
