@@ -18,18 +18,19 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// The metadata of a memberlist node has at most 512 bytes. Members publish larger state in
-// records, one for each topic or chunk (package gossip).
-// A member signs its records and replaces each as a whole;
-// the highest sequence number wins. UDP gossip carries small records, and announces larger
-// ones. Each second a node compares digests with a random peer, so one that was unreachable catches up.
+// memberlist limits a node's metadata to 512 bytes, so members publish larger state in records, one for each topic or
+// chunk (package gossip). A member signs each record and always replaces it as a whole. The highest sequence number
+// wins.
+//
+// UDP gossip carries small records, and only announces larger ones. Every second, a node also compares digests with a
+// random peer, so that a node that was unreachable catches up.
 const (
 	maxRecordSize = gossip.MaxRecordSize // bytes of a record
 	maxRecords    = gossip.MaxRecords    // per member
-	smallRecord   = 700                  // bytes of a signed record that UDP gossip carries
+	smallRecord   = 700                  // largest signed record that UDP gossip carries, in bytes
 	maxRequested  = 1024                 // records in a request and in its reply
 	replySize     = 1 << 20              // bytes of a reply
-	buckets       = 64                   // of a digest
+	buckets       = 64                   // hash buckets in a digest
 )
 
 var (
@@ -37,7 +38,7 @@ var (
 	errReplayed  = errors.New("received before")
 )
 
-// record is the value of a member in a topic, or a chunk of it.
+// record is one member's value in a topic, or one chunk of that value.
 type record struct {
 	Member string `json:"m"`
 	Name   string `json:"p"`
@@ -45,8 +46,8 @@ type record struct {
 	Body   []byte `json:"b,omitempty"`
 	Lazy   bool   `json:"z,omitempty"` // see Publish
 
-	hash     uint64    // of Member, Part and Seq
-	bucket   int       // of Part
+	hash     uint64    // hash of Member, Name and Seq
+	bucket   int       // digest bucket, derived from Name
 	raw      []byte    // signed, as the member sent it
 	received time.Time // when it arrived, on the monotonic clock
 }
@@ -63,16 +64,18 @@ type recordID struct {
 type recordRequest struct {
 	From string     `json:"f"`
 	Want []recordID `json:"w"`
-	// At is its gossip address. A reinstalled node needs the records before its peers accept it.
+	// At is the requester's gossip address. It is included because a reinstalled node needs the records before its
+	// peers accept it.
 	At netip.AddrPort `json:"a,omitzero"`
 }
 
-// digest is a hash of all records on a node. Its receiver replies with recordIDs if it
-// differs, which repairs losses of gossip earlier than the next push/pull.
+// digest is a hash of all records on a node. If the receiver's own hash differs, it replies with recordIDs. This
+// repairs lost gossip sooner than the next push/pull would.
 type digest struct {
 	From   string `json:"f"`
 	Digest uint64 `json:"s"`
-	// Buckets has 4 bytes of a hash for each group of names, so that the reply omits equal groups. Small clusters send none.
+	// Buckets holds a 4-byte hash for each group of record names, so that the reply can omit the groups that match. It
+	// is empty in small clusters.
 	Buckets []byte `json:"b,omitempty"`
 }
 
@@ -97,7 +100,7 @@ func (c *Cluster) digestNow() (s digest, to peer, ok bool) {
 	return s, to, false
 }
 
-// digestLocked is independent of the order of records.
+// digestLocked computes this node's digest. The result does not depend on the order of the records.
 func (c *Cluster) digestLocked() digest {
 	d, sums := digest{From: c.view.self.Name}, [buckets]uint32{}
 	for _, parts := range c.records {
@@ -112,7 +115,8 @@ func (c *Cluster) digestLocked() digest {
 	return d
 }
 
-// compare returns the list of records for a peer with another digest.
+// compare checks a peer's digest against this node's. If they differ, it returns the IDs of the records in the
+// differing buckets.
 func (c *Cluster) compare(s digest) (n recordIDs, to peer, differs bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,9 +130,10 @@ func (c *Cluster) compare(s digest) (n recordIDs, to peer, differs bool) {
 	})}, to, true
 }
 
-// Publish replaces a record of this node; nil removes it. Equal bytes are not sent again. A record is lazy if all nodes
-// publish it after the same event: in a cluster of more than 16 nodes it spreads by the comparison of digests, within about
-// 10 s, and leaves UDP gossip to the urgent ones.
+// Publish replaces one of this node's records, or removes it if body is nil. An unchanged body is not sent again.
+//
+// Set lazy for a record that all nodes publish after the same event. In a cluster of more than 16 nodes, a lazy record
+// spreads only by comparison of digests, within about 10 s. That keeps UDP gossip free for urgent records.
 func (c *Cluster) Publish(part string, body []byte, lazy bool) error {
 	if part == "" || len(part) > maxName || len(body) > maxRecordSize {
 		return fmt.Errorf("publish %d bytes of %q: %w", len(body), part, errOversized)
@@ -159,7 +164,7 @@ func (c *Cluster) sign(s record) {
 	c.gossip.publishRecord(s)
 }
 
-// Records returns the records with a name of all members, sorted by member, this node included.
+// Records returns every member's record with the given name, including this node's, sorted by member.
 func (c *Cluster) Records(part string) []api.GossipRecord {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -184,7 +189,8 @@ func (c *Cluster) keep(s record) {
 	if c.records[s.Member] == nil {
 		c.records[s.Member] = map[string]record{}
 	}
-	// The digest adds these hashes. With a weak one, such as FNV, the changes of two numbers often cancel each other.
+	// The digest is the sum of these hashes. With a weak hash such as FNV, changes to two sequence numbers would often
+	// cancel out.
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%d", s.Member, s.Name, s.Seq))
 	s.hash, s.bucket, s.received = binary.BigEndian.Uint64(sum[:]), int(crc32.ChecksumIEEE([]byte(s.Name))%buckets), time.Now()
 	c.records[s.Member][s.Name] = s
@@ -244,13 +250,13 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	return nil
 }
 
-// republishAll signs all records again with higher numbers, because a peer has a higher
-// number than this node remembers.
+// republishAll signs all of this node's records again with higher sequence numbers. It is called when a peer holds one
+// of them with a higher number than this node remembers issuing.
 func (c *Cluster) republishAll(theirs record) {
 	c.identity.beyond(theirs.Seq)
 	c.pinsChanged = true
 	signal(c.wake)
-	signal(c.gossip.dirty) // peers learn the new life from the metadata
+	signal(c.gossip.dirty) // peers learn the new incarnation from the metadata
 	self := c.view.self.Name
 	if _, ours := c.records[self][theirs.Name]; !ours {
 		c.keep(record{Member: self, Name: theirs.Name}) // an empty record replaces the peer's
@@ -307,7 +313,7 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 	return w, from, ok && len(w.Want) > 0
 }
 
-// inquiry is the last request for a record.
+// inquiry records the last request for a record, so that it is not repeated too soon.
 type inquiry struct {
 	seq uint64
 	at  time.Time

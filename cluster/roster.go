@@ -10,13 +10,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// missedFor is how long Roster lists a member of an earlier process that does not appear. It may have left while
-// this node was down, or be lost for good.
+// missedFor is how long Roster keeps listing a member that an earlier process knew but that has not reappeared. The
+// member may have left while this node was down, or be lost for good.
 const missedFor = 24 * time.Hour
 
-// Roster returns the nodes that may serve traffic, sorted by name: Peers, and the members that only an earlier process
-// of this node has met. These count as alive until the first contact with the seeds, and then as dead. Without
-// them, a node that restarts in a partition would take its part for the whole cluster.
+// Roster returns the nodes that may be serving traffic, sorted by name. These are the Peers, plus the members that only
+// an earlier process on this node has met. The latter count as alive until the first contact with the seeds, and as
+// dead afterwards. Without them, a node that restarts during a partition would mistake its own side for the whole
+// cluster.
 func (c *Cluster) Roster() []api.Peer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -35,7 +36,8 @@ func (c *Cluster) Roster() []api.Peer {
 
 func byName(a, b api.Peer) int { return strings.Compare(a.Name, b.Name) }
 
-// enrol notes the state of a peer for the next process. A death changes nothing, so it waits for no disk. The caller holds mu.
+// enrol saves a peer's membership for the next process. A peer's death does not change the saved state, so handling it
+// never waits for the disk. The caller holds mu.
 func (c *Cluster) enrol(met peer) {
 	p, pinned := c.identity.pins[met.Name]
 	member, life := met.state != api.PeerLeft, p.Seq>>lifeBits
@@ -45,14 +47,15 @@ func (c *Cluster) enrol(met peer) {
 	}
 }
 
-// departure reports that a process of a member has left. It does not apply to later ones, or to another key.
+// departure reports that a particular process of a member has left the cluster. It does not apply to later processes,
+// or to a member with a different key.
 type departure struct {
 	Member string `json:"m"`
 	Key    []byte `json:"k"`
 	Life   uint64 `json:"n"`
 }
 
-// departed returns the members that have left, for a node that was down or cut off. The caller holds mu.
+// departed lists the members that have left, in order to inform a node that was down or cut off. The caller holds mu.
 func (c *Cluster) departed() (all []departure) {
 	for name, p := range c.identity.pins {
 		if !p.Member && p.Life > 0 {
@@ -62,7 +65,7 @@ func (c *Cluster) departed() (all []departure) {
 	return all
 }
 
-// learnDepartures treats unreachable members as having left.
+// learnDepartures marks the reported members as having left, unless they are alive or have restarted since.
 func (c *Cluster) learnDepartures(all []departure) {
 	c.update(func(v *view) {
 		for _, d := range all {
@@ -83,7 +86,7 @@ func (c *Cluster) learnDepartures(all []departure) {
 	})
 }
 
-// Dismiss lets a dead member count as one that has left, on all nodes, until it returns.
+// Dismiss makes all nodes treat a dead member as having left, until it returns.
 func (c *Cluster) Dismiss(name string) {
 	c.mu.Lock()
 	p := c.identity.pins[name]

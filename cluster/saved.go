@@ -17,9 +17,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// saved is the content of the state file. Without the epochs, nodes that restart together would lose those that their
-// connections depend on. Without the peers, a new supervisor would tell its workers that they are alone, and they
-// would not invalidate the caches of the others.
+// saved is the content of the state file. The epochs are saved because nodes that restart together would otherwise lose
+// the epochs that their connections depend on. The peers are saved because a new supervisor would otherwise tell its
+// workers that they are alone, and they would stop invalidating the other nodes' caches.
 type saved struct {
 	Cluster string `json:"cluster"`
 	list
@@ -27,7 +27,8 @@ type saved struct {
 	Signed []string    `json:"signed,omitempty"` // the records of savedTopics
 }
 
-// savedTopics decide where traffic goes. They are small, and change rarely.
+// savedTopics are the topics whose records are saved, because they decide where traffic goes. They are small and rarely
+// change.
 var savedTopics = []string{gossip.VIPs.Name, gossip.Neighbours.Name, gossip.PeerAddress.Name}
 
 // savedPeer is a peer that serves.
@@ -84,7 +85,8 @@ func readSaved(file, cluster string) (s saved, err error) {
 	return s, err
 }
 
-// restoreRecords also publishes those of this node again, so that peers see no gap. The caller holds mu.
+// restoreRecords loads the saved records. It publishes this node's own records again, so that peers see no gap. The
+// caller holds mu.
 func (c *Cluster) restoreRecords(records []string) {
 	for _, text := range records {
 		r, err := parseRecord([]byte(text))
@@ -99,8 +101,8 @@ func (c *Cluster) restoreRecords(records []string) {
 	}
 }
 
-// reportUnmet speaks for memberlist about the saved peers that the first dials have not found, because it never
-// reports a node that it has not met.
+// reportUnmet reports the saved peers that the first dials did not reach as dead. memberlist cannot do this, because it
+// never reports a node that it has not met.
 func (c *Cluster) reportUnmet() {
 	c.update(func(v *view) {
 		for _, p := range v.peers {
@@ -112,7 +114,8 @@ func (c *Cluster) reportUnmet() {
 	})
 }
 
-// state returns the content of the state file. A node that leaves has no workers that need its peers.
+// state returns the content of the state file. A node that is leaving saves no peers, because no workers will need
+// them.
 func (c *Cluster) state() saved {
 	s := saved{Cluster: c.options.Name, list: c.list()}
 	c.mu.Lock()
@@ -152,8 +155,8 @@ func (c *Cluster) saveState() {
 // savePause lets the changes of many peers share one write.
 const savePause = 20 * time.Millisecond
 
-// runSave calls save after each token, until ctx ends. Each file has a goroutine of its own, so that a
-// hanging disk delays nothing else.
+// runSave calls save after each signal on unsaved, until ctx ends. Each file has its own goroutine, so that a hanging
+// disk delays nothing else.
 func runSave(ctx context.Context, unsaved <-chan struct{}, save func()) {
 	for {
 		select {

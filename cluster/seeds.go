@@ -15,7 +15,7 @@ import (
 
 const (
 	dialsAtOnce   = 8
-	slowest       = 2 * time.Second       // between two dials of one target, which bounds the time to heal a partition
+	slowest       = 2 * time.Second       // longest pause between dials of a target; bounds the time to heal a partition
 	spreadPerNode = 75 * time.Millisecond // see seeds.spread
 	maxSpread     = 5 * time.Second
 	maxTargets    = 256
@@ -32,7 +32,7 @@ type seeds struct {
 
 	// Only run uses these.
 	targets map[string]*target
-	spread  time.Duration // over which the many nodes of a large cluster distribute their dials of one target
+	spread  time.Duration // in a large cluster, nodes spread their dials of a target over this period
 
 	dials, failed atomic.Uint64
 }
@@ -41,14 +41,14 @@ type seeds struct {
 type target struct {
 	due      time.Time
 	delay    time.Duration
-	failures int // in a row; only the current dial uses it
+	failures int // consecutive failures; only the current dial uses it
 }
 
 func newSeeds(c *Cluster, join []string, base time.Duration) *seeds {
 	return &seeds{cluster: c, join: join, base: base, targets: map[string]*target{}}
 }
 
-// run dials all seeds once, which shows whether there is a list to learn, and then dials
+// run first dials all seeds once, to find out whether there are existing epochs to learn. It then keeps dialling
 // missing members.
 func (s *seeds) run(ctx context.Context) {
 	for first := true; ctx.Err() == nil; first = false {
@@ -156,7 +156,7 @@ func resolve(ctx context.Context, address string) []string {
 	return found[:min(len(found), 16)]
 }
 
-// reach returns the gossip addresses of live members, this node included, and of those
+// reach returns two sets of gossip addresses. alive holds the live members, including this node. dead lists the members
 // that memberlist has lost or has not met yet.
 func (c *Cluster) reach() (alive map[string]bool, dead []string) {
 	c.mu.Lock()

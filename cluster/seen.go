@@ -13,12 +13,13 @@ const seenTopic = "seen"
 // appearance is how a node wants its peers to see it.
 type appearance struct {
 	Name  string `json:"name"`
-	Life  uint64 `json:"life"` // tells this process from the previous one
+	Life  uint64 `json:"life"` // distinguishes this process from the previous one
 	Ready bool   `json:"ready"`
 }
 
-// UnawarePeers asks live peers whether they see this process as it sees itself, and returns those that do not, or do not
-// reply. For a ready node, that includes being a member. A large cluster is represented by 16 random peers.
+// UnawarePeers asks live peers whether they know this process and its current state. It returns the peers that do not,
+// or that fail to reply. If this node is ready, they must also list it as a member. In a large cluster, only 16 random
+// peers are asked.
 func (c *Cluster) UnawarePeers(ctx context.Context) (names []string) {
 	c.mu.Lock()
 	request := plainJSON(appearance{c.view.self.Name, c.identity.seq >> lifeBits, c.view.ready})

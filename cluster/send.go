@@ -37,8 +37,9 @@ func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 	g.announce(e)
 }
 
-// welcomeBack announces the current epoch to a peer that was dead. UDP gossip can revive it without an exchange of
-// epochs, and each side would continue with its own. A large cluster omits a peer that is still a member.
+// welcomeBack announces the current epoch to a peer that was considered dead. UDP gossip can revive a peer without an
+// exchange of epochs, and each side would then keep its own. In a large cluster, this is skipped if the peer is still a
+// member.
 func (g *gossiper) welcomeBack(p peer, current steering.Epoch) {
 	if _, listed := find(current.Members, p.Name); current.Counter > 0 && !(listed && g.isLarge()) {
 		g.post(letter{p.Name, p.gossip, encode(kindAnnounce, announce(current, g.name))})
@@ -92,8 +93,8 @@ func (g *gossiper) post(l letter) {
 	}
 }
 
-// runSend sends letters. A failed one is not repeated: the peer requests the content after
-// the announcement, or receives it with a push/pull.
+// runSend sends the queued messages. A failed message is not retried, because the peer will request the content after
+// the announcement, or receive it with a push/pull.
 func (g *gossiper) runSend(ctx context.Context) {
 	var senders sync.WaitGroup
 	for range sendersAtOnce {
@@ -143,7 +144,7 @@ func (g *gossiper) sendMetadata() error {
 	return g.list.UpdateNode(g.sendTimeout)
 }
 
-// runCompare regularly sends the digest of all records to a random peer, and the challenges.
+// runCompare periodically sends the challenges that are due, and sends the digest of all records to a random peer.
 func (g *gossiper) runCompare(ctx context.Context) {
 	every := time.NewTicker(g.compareEvery)
 	defer every.Stop()
@@ -162,7 +163,7 @@ func (g *gossiper) runCompare(ctx context.Context) {
 	}
 }
 
-// sendDatagram sends a small letter by UDP, which does not wait for the peer.
+// sendDatagram sends a small message by UDP, without waiting for the peer.
 func (g *gossiper) sendDatagram(l letter) {
 	select {
 	case <-g.started:

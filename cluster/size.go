@@ -8,18 +8,19 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// In a small cluster all state travels at once. In a large one, that would cost each node work for every other node
-// after each event. The rules for large clusters are here.
+// In a small cluster, every change is sent to everyone immediately. In a large cluster, that would make each node do
+// work for every other node after each event. This file holds the rules that avoid this.
 const (
 	// smallCluster is the number of nodes up to which UDP gossip carries lazy records and changes of the view.
 	smallCluster = 16
-	// maxRelayed is the size of the largest reply to a request for records that a node of a large cluster gossips further.
-	// A larger one repairs this node only.
+	// maxRelayed limits relaying in a large cluster. If a reply to a record request has at most this many records, the
+	// node gossips them further. A larger reply only repairs this node's own state.
 	maxRelayed = 4
-	// changedEvery limits how often a large cluster wakes the reader of Changed for records.
+	// changedEvery limits how often record updates signal Changed in a large cluster.
 	changedEvery = 100 * time.Millisecond
 
-	// promptMembers is the size up to which nodes act at once, even if several of them then do the same.
+	// promptMembers is the cluster size up to which nodes act immediately, even if several of them then do the same
+	// thing.
 	promptMembers = 5
 	maxJoinRank   = 10
 
@@ -29,14 +30,15 @@ const (
 // isLarge reports whether gossip has more than smallCluster live nodes.
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
-// mayRefute reports whether a dead member keeps its rows for refuteWithin. That applies where memberlist decides alone:
-// among many nodes, one often pauses for long enough to look dead, and each such mistake would cost two epochs.
+// mayRefute reports whether a member that was declared dead keeps its rows for refuteWithin, so that it can prove that
+// it is alive. This applies when the verdict rests on memberlist alone. Among many nodes, one often pauses long enough
+// to look dead, and each such mistake would cost two epochs.
 func (v *view) mayRefute(p peer) bool {
 	return p.state == api.PeerDead && !p.watched && !p.probed && len(v.current().Members) > promptMembers
 }
 
-// originOf returns the origin of the next epoch. One that only removes a member is named after that member, so
-// that nodes which create it at the same time create the same epoch.
+// originOf returns the origin for the next epoch. An epoch that only removes one member is named after that member, for
+// example "loss-of-lb3". Nodes that create it at the same time then create identical epochs.
 func (v *view) originOf(members []steering.Member) string {
 	before := v.current().Members
 	if len(before) <= promptMembers {
@@ -51,7 +53,8 @@ func (v *view) originOf(members []steering.Member) string {
 	return v.self.Name
 }
 
-// joinDue returns when this ready node adds itself to the members. The first one of several adds all of them.
+// joinDue returns when this ready node should add itself to the members. If several nodes are waiting to join, the
+// first to act adds them all.
 func (v *view) joinDue(now time.Time) time.Time {
 	if v.unlisted.IsZero() {
 		v.unlisted = now
@@ -79,8 +82,9 @@ func (v *view) wasMember() bool {
 	})
 }
 
-// hasUnresponsiveMember reports whether the live members keep one that gossip does not reach. It would not learn of a
-// new node, and would drop the packets that this node forwards. If it is dead instead, they remove it within seconds.
+// hasUnresponsiveMember reports whether the epoch has both live members and a member that gossip cannot reach. The
+// unreachable member would not learn of a new node, and would drop the packets that this node forwards. If that member
+// is in fact dead, the others remove it within seconds.
 func (v *view) hasUnresponsiveMember() bool {
 	members, alive := v.current().Members, 0
 	for _, m := range members {

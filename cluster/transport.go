@@ -17,11 +17,11 @@ import (
 
 const (
 	receiveBuffer = 2 << 20                // bytes of datagrams; the kernel may grant less
-	errorPause    = 100 * time.Millisecond // after an error of a socket, such as a lack of descriptors
+	errorPause    = 100 * time.Millisecond // pause after a socket error, such as running out of descriptors
 )
 
-// transport has the sockets of gossip. It replaces the transport of memberlist, which cannot mark its packets as
-// network control.
+// transport owns the gossip sockets. It replaces memberlist's own transport, which cannot mark its packets as network
+// control traffic.
 type transport struct {
 	tcp     net.Listener
 	udp     *net.UDPConn

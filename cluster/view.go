@@ -14,45 +14,44 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Parameters of the rules. The rules use only differences between times of one monotonic
-// clock, so wall clocks have no effect.
+// Parameters of the rules for creating epochs. The rules use only differences between readings of one monotonic clock,
+// so wall clocks have no effect.
 const (
 	retained    = 32                     // epochs kept
 	removalStep = 300 * time.Millisecond // the k-th live member waits k times as long before it removes a dead one
-	patience    = 10 * time.Second       // time for a member to appear that a new epoch lists
-	joinWait    = 90 * time.Second       // for an unresponsive member; the watchdog of systemd restarts a supervisor after 60 s
+	patience    = 10 * time.Second       // how long a member listed in a new epoch has to appear
+	joinWait    = 90 * time.Second       // how long a join waits for an unresponsive member; systemd's watchdog restarts a supervisor after 60 s
 	burst       = 8                      // epochs that a node may create in a row
-	refill      = time.Second            // time per further epoch
+	refill      = time.Second            // interval between epochs once the burst is used up
 	maxMember   = 4096                   // members of an epoch
 	maxName     = 128                    // bytes of a member's name
-	maxWeight   = 1 << 16                // of a member
+	maxWeight   = 1 << 16                // largest weight of a member
 )
 
-// view is this node's knowledge of the cluster, with the rules by which it creates epochs
-// and merges those of others. It has no clock and no connection: equal calls give equal
-// views.
+// view is what this node knows about the cluster, together with the rules by which it creates epochs and merges other
+// nodes' epochs. It uses neither a clock nor the network, so the same calls always produce the same view.
 //
-// Invariant: epochs are strictly descending, newest first, and at most retained.
+// Invariant: epochs is sorted strictly newest first, and has at most `retained` entries.
 type view struct {
-	self     steering.Member // with the weight for the next epoch
-	ready    bool            // can serve
-	synced   bool            // has received the epochs of the cluster, or no peer responds
+	self     steering.Member // this node, with the weight that it wants in the next epoch
+	ready    bool            // this node can serve traffic
+	synced   bool            // the cluster's epochs have arrived, or no peer responds
 	leaving  bool
 	excluded bool // see Cluster.Excluded
 
-	// seed is the key of the flow hash. Until seedAgreed is set, it is derived from the first key of
-	// this node, and the seed of a peer may replace it.
+	// seed is the key of the flow hash. Until seedAgreed is set, it is derived from this node's first cluster key, and
+	// a peer's seed may replace it.
 	seed       [16]byte
 	seedAgreed bool
 
 	epochs []steering.Epoch
 	peers  map[string]peer      // all other nodes that gossip has reported
-	absent map[string]time.Time // members of the current epoch that are not alive: when their removal is due
+	absent map[string]time.Time // when to remove each member of the current epoch that is not alive
 	noted  steering.Epoch       // the epoch that absent refers to
 
-	unlisted time.Time // since when this node is ready and no member; zero: it is not
+	unlisted time.Time // when this node became ready without being a member; otherwise zero
 
-	created   int // since budget was full
+	created   int // epochs created since the rate limit was last full
 	filled    time.Time
 	forgotten uint64
 	unwanted  map[uint64]bool // digests of epochs that are no longer in use
@@ -63,22 +62,23 @@ type peer struct {
 	steering.Member
 	state  api.PeerState
 	ready  bool
-	view   uint16 // digest of its epochs (lb.View)
+	view   uint16 // digest of its epochs (steering.View)
 	gossip netip.AddrPort
 	since  time.Time
 
-	evidence      // from which state follows
+	evidence      // the observations that state is derived from
 	recalled bool // only the previous process of this node has met it
 }
 
 func (p peer) alive() bool { return p.state == api.PeerAlive }
 
-// isPaused reports whether the peer serves while its supervisor does not run. It cannot undo a wrong removal itself.
+// isPaused reports whether the peer is serving while its supervisor is not running. Such a peer cannot rejoin by itself
+// if it is wrongly removed.
 func (p peer) isPaused() bool {
 	return p.state == api.PeerUnresponsive && p.beating && !p.pulse.Supervised
 }
 
-// unmet reports whether this process has no knowledge of its own about a peer from the state file.
+// unmet reports whether the peer is known only from the state file, and this process has learnt nothing about it yet.
 func (p peer) unmet() bool { return p.recalled && !p.lost() }
 
 func newView(self steering.Member) *view {
@@ -125,8 +125,8 @@ func (v *view) merge(epochs []steering.Epoch) (learnt []steering.Epoch) {
 	return learnt
 }
 
-// leastNeeded returns the index of the oldest epoch that has the members of a newer one, because
-// it adds no owner to any row. Without such an epoch, it returns that of the oldest one.
+// leastNeeded returns the index of the epoch to discard. It prefers the oldest epoch that has the same members as a
+// newer one, because such an epoch adds no owner to any row. Otherwise it chooses the oldest epoch.
 func leastNeeded(epochs []steering.Epoch) int {
 	for i, e := range slices.Backward(epochs) {
 		if slices.ContainsFunc(epochs[:i], e.SameMembers) {
@@ -136,10 +136,9 @@ func leastNeeded(epochs []steering.Epoch) int {
 	return len(epochs) - 1
 }
 
-// adopt chooses between the hash seed of this node and that of a peer, before it merges the
-// peer's epochs. The seed is derived from the first key of a cluster and survives its
-// rotation, because another seed moves every flow. Two seeds exist only if two parts of a
-// cluster have never met. Both then use the seed of the part with the newer epoch.
+// adopt chooses between this node's hash seed and a peer's, before the peer's epochs are merged. The seed is derived
+// from a cluster's first key and survives key rotation, because changing it would move every flow. Two different seeds
+// exist only if two parts of a cluster have never met. Both parts then use the seed of the one with the newer epoch.
 func (v *view) adopt(seed [16]byte, agreed bool, epochs []steering.Epoch) (changed bool) {
 	var newest steering.Epoch
 	if len(epochs) > 0 {
@@ -223,8 +222,8 @@ func (v *view) withPaused(members []steering.Member) []steering.Member {
 	return members
 }
 
-// joined returns the members with this node and every ready peer, without dead ones.
-// Live members keep their entries, because only the member itself changes its entry.
+// joined returns members with this node and every ready peer added, and with dead members removed. Live members keep
+// their existing entries, because only a member itself may change its entry.
 func (v *view) joined(members []steering.Member) []steering.Member {
 	set := map[string]steering.Member{v.self.Name: v.self}
 	for _, m := range members {
@@ -322,9 +321,8 @@ func (v *view) noteAbsent(now time.Time) {
 	v.absent, v.noted = absent, current
 }
 
-// budget takes one epoch from the rate limit, or returns how long to wait. The limit
-// matters for two nodes that disagree permanently, for instance over a link that works in
-// one direction.
+// budget takes one epoch from the rate limit, or returns how long to wait. The limit matters when two nodes disagree
+// permanently, for example over a link that works in only one direction.
 func (v *view) budget(now time.Time) (wait time.Duration) {
 	if n := int(now.Sub(v.filled) / refill); n >= v.created {
 		v.created, v.filled = 0, now

@@ -26,19 +26,19 @@ const (
 	kindGoodBye       byte = 'b' // goodBye
 	kindDepartures    byte = 'L' // []departure
 
-	kindDoubt     byte = 'd' // doubt: do these nodes live?
-	kindObjection byte = 'D' // doubt: these nodes live
+	kindDoubt     byte = 'd' // asks whether these nodes are alive
+	kindObjection byte = 'D' // answers that these nodes are alive
 
 	kindCall  byte = 'r' // callMessage: a request
 	kindReply byte = 'R' // callMessage
 )
 
-// Versions of the messages. Readers ignore unknown members of objects and unknown kinds, so a new
-// version may add both. One that changes the meaning of a name must raise oldestVersion, and its
-// nodes then form no cluster with older ones.
+// Protocol versions. Readers ignore unknown JSON fields and unknown message kinds, so a new version may add both. A
+// version that changes the meaning of an existing name must raise oldestVersion. Its nodes then refuse to form a
+// cluster with older ones.
 const (
 	protocolVersion = 3
-	oldestVersion   = 3 // that this node accepts
+	oldestVersion   = 3 // the oldest version that this node accepts
 )
 
 var errVersion = errors.New("the nodes use incompatible versions of the gossip protocol; run the same version of lbd on all nodes")
@@ -54,8 +54,8 @@ type list struct {
 	Left    []departure `json:"left,omitempty"` // only in a join
 }
 
-// goodBye is the last metadata of a node that leaves. It uses TCP, because gossip may end
-// before it is sent.
+// goodBye carries the final metadata of a node that is leaving. It is sent by TCP, because gossip may stop before it
+// has been sent.
 type goodBye struct {
 	Member string `json:"m"`
 	Meta   []byte `json:"a"`

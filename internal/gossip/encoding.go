@@ -12,8 +12,8 @@ import (
 	"io"
 )
 
-// A value travels as JSON. Chunks arrive separately, so a reader may have those of two values at once.
-// To detect that, a value in chunks begins with its length and its CRC-32.
+// A value travels as JSON. Its chunks arrive separately, so a reader may hold a mix of chunks from an old and a new
+// value. To detect that, a chunked value begins with its length and its CRC-32.
 const (
 	headerSize = 8
 	maxJSON    = 16 << 20 // bytes; bounds the decompression
@@ -71,7 +71,7 @@ func (s Spec) decode(body []byte, value any) error {
 	return json.Unmarshal(body, value)
 }
 
-// Hashes is a list of hashes in a value. Each takes 11 bytes, half as many as a number in JSON.
+// Hashes is a list of hashes with a compact encoding. Each hash takes 11 bytes, half as much as a JSON number.
 type Hashes []uint64
 
 // MarshalText returns base64 of the hashes in network byte order.

@@ -2,9 +2,9 @@
 // A drain of a backend, for example, must reach every node that still serves, so it cannot wait for
 // a quorum of etcd.
 //
-// Each node publishes at most one value in a topic, and reads the last value of every node. Values
-// arrive late, in any order between topics, and intermediate ones may never arrive. How the values of
-// several nodes combine is the rule of the feature.
+// Each node publishes at most one value per topic, and can read every node's latest value. Values arrive late,
+// different topics may overtake each other, and intermediate values may never arrive. Each feature defines its own rule
+// for combining the values of several nodes.
 //
 // To add a topic, declare it in topics.go:
 //
@@ -42,7 +42,8 @@ type Publisher interface {
 // A Transport carries records between the members, as cluster.Cluster does.
 type Transport interface {
 	Publisher
-	// Records returns the records with a name, sorted by member, this node included. Their bodies are immutable.
+	// Records returns every member's record with the given name, including this node's, sorted by member. The bodies
+	// must not be modified.
 	Records(name string) []Record
 }
 
@@ -52,21 +53,21 @@ type Cluster interface {
 	Roster() []api.Peer
 }
 
-// A Topic has values of type T. It has no state, so its methods may be called concurrently, except that
-// the caller must serialize the writes to a topic with chunks.
+// A Topic carries values of type T. It has no state, so its methods may be called concurrently. The exception is a
+// chunked topic, whose writes the caller must serialise.
 type Topic[T any] struct{ Spec }
 
 // A Message is the last value of a member.
 type Message[T any] struct {
 	Member   string
 	Value    T
-	Alive    bool      // the value of a dead member stays; true for this node
+	Alive    bool      // always true for this node; a dead member's value is still returned
 	Received time.Time // on the monotonic clock of this node
 	Changed  bool      // the previous read of the same Cache did not return this value
 }
 
-// Publish replaces the value of this node, without waiting for the network. If the value exceeds the
-// chunks of the topic, it returns an error and the previous value stays.
+// Publish replaces this node's value, without waiting for the network. If the value does not fit into the topic's
+// chunks, it returns an error and the previous value stays.
 func (t Topic[T]) Publish(to Publisher, value T) error {
 	body, err := t.encode(value)
 	if err != nil {
@@ -90,8 +91,8 @@ func (s Spec) send(to Publisher, body []byte) (err error) {
 	return err
 }
 
-// Read returns the values of all members, sorted by member, this node included. It omits a value that is
-// no T, or of which a chunk is still on its way. The caller owns the result.
+// Read returns the values of all members, including this node, sorted by member. It omits a value that does not decode
+// as a T, or whose chunks have not all arrived. The caller owns the result.
 func (t Topic[T]) Read(from Transport) []Message[T] { return t.ReadCached(from, new(Cache[T])) }
 
 // A Cache keeps the decoded values of one topic. The zero value is empty. It is not safe for concurrent use.
@@ -135,7 +136,7 @@ func (t Topic[T]) ReadCached(from Transport, c *Cache[T]) []Message[T] {
 	return all
 }
 
-// furtherChunks returns the records that follow the first ones, by member. Only a full chunk has a successor.
+// furtherChunks returns each member's second and later chunks. Only a full chunk can be followed by another.
 func (s Spec) furtherChunks(from Transport, records []Record) map[string][]Record {
 	further := map[string][]Record{}
 	isFull := func(r Record) bool { return len(r.Body) == MaxRecordSize }

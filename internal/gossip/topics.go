@@ -5,11 +5,11 @@ import "fmt"
 // Limits of the transport.
 const (
 	MaxRecordSize = 64 << 10 // bytes
-	MaxRecords    = 96       // of one member, in all topics together
+	MaxRecords    = 96       // per member, across all topics
 )
 
-// All topics, each with the package that has its type and its merge rule. The names are part of the
-// protocol. A test checks that they differ, and that the chunks add up to at most MaxRecords.
+// All topics. Each comment names the package that defines the topic's type and merge rule. The topic names are part of
+// the protocol. A test checks that they are unique, and that the chunks add up to at most MaxRecords.
 var (
 	Keys         = declare(Spec{Name: "keys"})                        // cluster: names of the gossip keys
 	Config       = declare(Spec{Name: "config", Lazy: true})          // node: the configuration that it runs
@@ -47,16 +47,17 @@ const HealthShards = 16
 // A Spec describes how the values of a topic travel.
 type Spec struct {
 	Name string
-	// Chunks is the number of records that a value may fill; 0: it fits into one. Readers get a value whole or not at all.
+	// Chunks is the number of records that a value may fill. 0 means that it fits into one. Readers get a value whole
+	// or not at all.
 	Chunks int
-	// Compressed values travel as gzip. Their JSON may have 16 MiB.
+	// Compressed values are sent as gzip. The uncompressed JSON may be up to 16 MiB.
 	Compressed bool
-	// Lazy is for a value that all nodes publish after the same event. In a cluster of more than 16 nodes it
-	// takes about 10 s, and leaves UDP gossip to the urgent ones.
+	// Lazy is for a value that all nodes publish after the same event. In a cluster of more than 16 nodes, a lazy value
+	// takes about 10 s to spread, and keeps UDP gossip free for urgent values.
 	Lazy bool
 }
 
-// Record returns the name of the record with a chunk, counted from 0.
+// Record returns the name of the record that holds the given chunk. Chunks are numbered from 0.
 func (s Spec) Record(chunk int) string {
 	if s.Chunks == 0 {
 		return s.Name
@@ -73,7 +74,7 @@ func declare(s Spec) Spec {
 	return s
 }
 
-// declareShards declares n independent topics for one large set, so that a change sends only one of them again.
+// declareShards splits one large set into n independent topics, so that a change resends only one of them.
 func declareShards(name string, n int) (all []Spec) {
 	for i := range n {
 		all = append(all, declare(Spec{Name: fmt.Sprint(name, ".", i)}))

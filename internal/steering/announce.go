@@ -5,13 +5,13 @@ import "net/netip"
 // Assignment lists the VIPs for which this node should reply to ARP and neighbour discovery.
 type Assignment struct {
 	VIPs []netip.Addr
-	// Inherited lists VIPs for which another node replied until now. The address belongs to the
-	// cluster, so that no probe is necessary.
+	// Inherited lists the VIPs that another node answered for until now. They are known to belong to the cluster, so no
+	// conflict probe is necessary.
 	Inherited []netip.Addr
 	// Epoch identifies the members that the VIPs are distributed over. After a change, the
 	// node repeats its announcements, because another node may have announced the same VIPs.
 	Epoch uint64
-	// Peers has the names of other nodes by MAC address. They are no conflicts.
+	// Peers maps the MAC addresses of other nodes to their names. A reply from one of them is not a conflict.
 	Peers map[string]string
 }
 
@@ -19,7 +19,7 @@ type Assignment struct {
 type Claim struct {
 	VIP   netip.Addr `json:"vip"`
 	State ClaimState `json:"state"`
-	MAC   string     `json:"mac,omitempty"` // of a host outside the cluster that replies for the VIP
+	MAC   string     `json:"mac,omitempty"` // address of a host outside the cluster that replies for the VIP
 }
 
 // ClaimState is the state of a Claim.
@@ -35,17 +35,17 @@ const (
 
 // ClaimReport describes the claims of this node.
 type ClaimReport struct {
-	Claims    []Claim           // by VIP
-	MACs      map[string]string // of the interfaces with a link, by name
-	Down      int               // number of the other interfaces
+	Claims    []Claim           // sorted by VIP
+	MACs      map[string]string // MAC address of each interface whose link is up, by name
+	Down      int               // number of interfaces whose link is down
 	Problems  []string
-	Conflicts uint64 // since the start
+	Conflicts uint64 // total since the start
 }
 
 // Reach describes how packets to a VIP find the nodes.
 type Reach struct {
 	VIP     netip.Addr `json:"vip"`
-	Nodes   []string   `json:"nodes"`             // reply to ARP or neighbour discovery for it
+	Nodes   []string   `json:"nodes"`             // the nodes that answer ARP or neighbour discovery for the VIP
 	Foreign string     `json:"foreign,omitempty"` // MAC address of a host outside the cluster that has the address
-	Routed  bool       `json:"routed,omitempty"`  // this node offers a route to it to its routers
+	Routed  bool       `json:"routed,omitempty"`  // this node announces a route for the VIP to its routers
 }

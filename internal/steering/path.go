@@ -7,9 +7,9 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// BackendPath is the way on which the packets of a service without NAT reach one of its backends.
+// BackendPath describes how the packets of a service without NAT reach one of its backends.
 type BackendPath struct {
-	VIP     VIP            // port 0: no particular port must be open
+	VIP     VIP            // port 0 means that no particular port must be open
 	Forward string         // ipip | gue | l2
 	Backend netip.AddrPort // as in the pool; packets keep the port of the VIP
 }
@@ -17,10 +17,11 @@ type BackendPath struct {
 // Replied returns the detail of a probe that the backend has replied to.
 func (p BackendPath) Replied() string { return p.VIP.Addr.String() + " replies by " + p.Forward }
 
-// pathPrefix begins the pool in the ID of a path. The name of a pool has no colon.
+// pathPrefix starts the pool name in a path's ID. It cannot collide with a real pool, because pool names contain no
+// colon.
 const pathPrefix = "service:"
 
-// PathPool returns the pool in the IDs of the paths of a service.
+// PathPool returns the pseudo pool name under which the health of a service's paths is tracked.
 func PathPool(service string) string { return pathPrefix + service }
 
 // PathID returns the ID for the health of the path from a service to a backend.

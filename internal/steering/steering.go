@@ -24,7 +24,7 @@ func (v VIP) String() string {
 	return netip.AddrPortFrom(v.Addr, v.Port).String() + "/" + v.Protocol.String()
 }
 
-// Through is String for a range of ports that begins at v.
+// Through formats the port range from v.Port to last, for example "192.0.2.1:8000-8100/tcp".
 func (v VIP) Through(last uint16) string {
 	if v.Port == 0 || last <= v.Port {
 		return v.String()
@@ -60,7 +60,7 @@ type Member struct {
 	Name    string     `json:"name"`
 	Boot    BootID     `json:"boot"`
 	Address netip.Addr `json:"address"` // receives tunnel packets
-	Weight  int        `json:"weight"`  // node.weight, or the number of slots; 0: it is out of service
+	Weight  int        `json:"weight"`  // node.weight, or the number of slots; 0 means out of service
 	// Trial gives a few new flows to a member that is out of service. It is a weight in units of 1/TrialScale.
 	Trial int `json:"trial,omitempty"`
 }
@@ -121,19 +121,20 @@ func View(epochs []Epoch) uint16 {
 	return max(1, uint16(s^s>>16^s>>32^s>>48))
 }
 
-// Pulse is what heartbeats show about a peer.
+// Pulse is what heartbeat replies reveal about a peer.
 type Pulse struct {
 	Silent     bool   // its kernel does not reply, so the other fields are zero
 	Serving    bool   // the event loops of its workers run
 	Supervised bool   // its supervisor runs
-	View       uint16 // by which it steers
+	View       uint16 // the view that it steers packets with
 }
 
 // Steering is the complete input of a datapath. Applying the same Steering twice writes
 // nothing the second time.
 type Steering struct {
-	Self string // name of this node in Epochs; "" or unlisted: it owns no row
-	VIPs []VIP  // addresses that the XDP program steers; other packets pass unchanged
+	// Self is this node's name in Epochs. If it is empty or not listed, the node owns no rows.
+	Self string
+	VIPs []VIP // addresses that the XDP program steers; other packets pass unchanged
 	// LocalOnly lists the VIPs that some member does not serve yet: new connections stay on
 	// the node that receives them. RecentlyLocalOnly lists VIPs that were in this state
 	// until recently, and may have such connections.
@@ -146,34 +147,35 @@ type Steering struct {
 	// Fragments lists the addresses that accept fragments. The rows of their packets ignore
 	// ports.
 	Fragments []netip.Addr
-	// QUIC lists the VIPs whose packets go to the node that their connection ID names. QUICSecret
-	// is that of State.
+	// QUIC lists the VIPs whose packets go to the node that their connection ID names. QUICSecret is the secret from
+	// which the keys for connection IDs are derived.
 	QUIC       []VIP
 	QUICSecret []byte
-	// ForwardLimit bounds the segments without a local connection that a CPU forwards to
-	// previous owners per second; 0: no limit.
+	// ForwardLimit bounds how many segments without a local connection each CPU forwards to previous owners per second.
+	// 0 means no limit.
 	ForwardLimit int
 	// Gone lists members that are dead, so no packet is forwarded to them.
 	Gone   []string
-	Epochs []Epoch // newest first; empty: every row belongs to this node
+	Epochs []Epoch // newest first; if empty, this node owns every row
 	Seed   [16]byte
-	// Published has the keys of the connections that each member holds outside its rows. A member
-	// that is missing here keeps those of the last Steering. AwaitsFlows: gossip has not delivered
-	// all of them yet, so no node may reset a connection.
+	// Published maps each member to the keys of its pinned flows. A member that is missing from the map keeps its keys
+	// from the last Steering. AwaitsFlows means that gossip has not delivered all the keys yet, so no node may reset a
+	// connection.
 	Published   map[string][]uint64
 	AwaitsFlows bool
-	// Tags authenticate tunnel packets: the tag of the current key first, then that of a
-	// key in rotation. Empty: no tunnel packet is accepted.
+	// Tags authenticate tunnel packets. The first tag comes from the current key, and a second one from the other key
+	// during a rotation. If Tags is empty, no tunnel packets are accepted.
 	Tags []uint32
 	// Binds lists the listeners that sk_lookup serves. New connections go to live slots, or
 	// to all slots if none is live.
 	Binds []SteeredBind
-	// Services lists the L4 services. Only the VIPs of NAT services are part of VIPs as well.
+	// Services lists the L4 services. A service's VIP also appears in VIPs only if the service uses NAT.
 	Services []SteeredService
 	// Sources lists the properties of client networks.
 	Sources []SteeredSource
-	// Listed has further blocked networks, unless Sources exempts them. They are sorted, and none contains another. The
-	// datapath does not compare the elements, so pass the same slice while they are unchanged.
+	// Listed holds additional blocked networks, which Sources can exempt. They must be sorted, and none may contain
+	// another. The datapath detects a change by slice identity, not by content, so pass the same slice while the list
+	// is unchanged.
 	Listed []netip.Prefix
 	Limits SourceLimits
 	// Protected lists the Binds to which Sources and Limits apply, whether they are VIPs or not.
@@ -186,9 +188,9 @@ const MaxPublished = 131072
 // PinnedFlow is a connection of this node whose row belongs to another node, or to none.
 type PinnedFlow struct {
 	Key   uint64 // identifies its flow in Steering.Published
-	Epoch uint64 // digest of the newest epoch that gives its row to this node; 0: none does
-	// Client is the remote end of its socket. It is invalid for a NAT flow, and if a new connection
-	// would not go to the owner of its row either.
+	Epoch uint64 // digest of the newest epoch in which this node owns the row, or 0
+	// Client is the remote end of the socket. It is the zero value for a NAT flow, and whenever a new connection would
+	// not go to the row's owner either.
 	Client netip.AddrPort
 }
 
@@ -203,15 +205,13 @@ func (h Handshakes) Plus(o Handshakes) Handshakes {
 	return Handshakes{h.Flows | o.Flows, h.SYNs + o.SYNs, h.Completed + o.Completed}
 }
 
-// SourceLimits bounds the packets and SYNs that one source may send per second; 0:
-// no limit.
+// SourceLimits bounds the packets and SYNs that one source may send per second. 0 means no limit.
 type SourceLimits struct {
 	Packets, SYNs int
 	IPv6Prefix    int // length of the IPv6 networks that count as one source
 }
 
-// SteeredSource has the properties of a client network. The longest matching prefix
-// applies.
+// SteeredSource describes how a client network is treated. The longest matching prefix applies.
 type SteeredSource struct {
 	Prefix  netip.Prefix
 	Blocked bool // its packets to VIPs are dropped
@@ -222,8 +222,8 @@ type SteeredSource struct {
 // SteeredService is an L4 service as the datapath uses it.
 type SteeredService struct {
 	Name     string
-	VIP      VIP    // with the first port of a range; it identifies the service
-	LastPort uint16 // of a range; 0: there is none
+	VIP      VIP    // identifies the service; for a range, it has the first port
+	LastPort uint16 // end of the port range, or 0 for a single port
 	Forward  string // ipip | gue | l2 | nat
 	ByClient bool   // all flows of a client go to one backend
 	// AffinityTimeout is how long a client keeps its backend after its last packet, if ByClient is set.
@@ -240,21 +240,24 @@ func (s SteeredService) IsNAT() bool { return s.Forward == "nat" }
 type SteeredBackend struct {
 	ID         lb.BackendID
 	Address    netip.Addr
-	Port       uint16 // for a NAT service with one port; 0: packets keep their port
+	Port       uint16 // for a NAT service with one port; 0 keeps the packet's port
 	Weight     int    // relative share of new flows
-	TakesNew   bool   // false: the other backends get its share
+	TakesNew   bool   // if false, the other backends get its share
 	KeepsFlows bool   // its open flows stay, even if it takes no new ones
-	// KeepsClients: it gets the new flows of the clients that have affinity to it, although its weight is 0.
+	// KeepsClients means that clients with affinity to the backend still send new flows to it, although its weight is
+	// 0.
 	KeepsClients bool
 }
 
 // SteeredBind is one bound address and port with its listening sockets.
 type SteeredBind struct {
 	Bind       netip.AddrPort // an unspecified address stands for every local one
-	Sockets    []int          // by slot: file descriptor of the listening socket, or -1
-	Congestion string         // algorithm of its TCP connections, for the status
-	Live       []bool         // by slot: whether it takes new connections
-	// Unattended: no thread of any worker runs. The slots stay live, so connections wait in their queues.
+	Sockets    []int          // listening socket descriptor for each slot, or -1
+	Congestion string         // TCP congestion control algorithm, for the status
+	Live       []bool         // whether each slot takes new connections
+	// Unattended means that no worker thread is running. The slots stay live, so connections wait in their accept
+	// queues.
 	Unattended bool
-	ByQueue    bool // the sockets have a program of their own that selects the slot by the receive queue
+	// ByQueue means that the sockets have their own program, which selects the slot by receive queue.
+	ByQueue bool
 }
