@@ -59,7 +59,7 @@ type Link struct {
 	mu      sync.Mutex // guards the fields below
 	session *Session
 	port    uint16
-	err     error // why no packets can be sent or received, or nil if they can
+	err     error // why packets cannot be sent or received, or nil
 }
 
 // Start begins a session with a peer that has none yet.
@@ -110,13 +110,13 @@ func (l *Link) IsPaused() bool {
 	return l.session.IsPaused()
 }
 
-// HandOver ends the session on this process without a packet, and returns its state.
+// HandOver stops running the session in this process without telling the peer, and returns its state.
 func (l *Link) HandOver() *Handover {
 	l.end()
 	return &Handover{Session: l.session, Port: l.port}
 }
 
-// Close ends the session. The peer learns that this is no failure.
+// Close ends the session, and tells the peer that this is deliberate and not a failure.
 func (l *Link) Close() {
 	l.end()
 	l.session.Close()
@@ -157,8 +157,8 @@ func (l *Link) run() {
 	}
 }
 
-// talk runs the session until it ends, or needs a new socket: one keeps the interface and the source
-// address that it had at first.
+// talk runs the session until it ends or needs a new socket. A connected socket keeps its original interface and source
+// address, so it can become stale.
 func (l *Link) talk(conn *net.UDPConn) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -193,7 +193,7 @@ func (l *Link) talk(conn *net.UDPConn) {
 	}
 }
 
-// step handles a packet and the time.
+// step processes a received packet, if there is one, and runs the timers.
 func (l *Link) step(received *Packet) (out []*Packet, next time.Time, changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -220,8 +220,8 @@ func (l *Link) setError(err error) {
 	}
 }
 
-// errRefused reports an ICMP message from the peer. Other errors of a packet pass, such as a
-// full queue.
+// errRefused reports that the peer answered with an ICMP error. Other send errors, such as a full queue, are transient
+// and are not reported.
 var errRefused = errors.New("the router does not listen for BFD packets")
 
 // open returns the socket for the packets to the peer.
@@ -245,7 +245,7 @@ func (l *Link) open() (*net.UDPConn, error) {
 		conn.Close()
 		return nil, err
 	}
-	_ = raw.Control(func(fd uintptr) { // the peer drops other packets (RFC 5881, section 5)
+	_ = raw.Control(func(fd uintptr) { // the peer drops packets with any other TTL (RFC 5881, section 5)
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_TTL, 255)
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)
 		netdev.MarkAsControl(fd)
@@ -260,7 +260,7 @@ func (l *Link) key() receiverKey {
 	return receiverKey{port, l.o.Peer.Is4()}
 }
 
-// remove ends the session of a link. The last one of a receiver closes it.
+// remove unregisters a link, and closes its receiver if no other link uses it.
 func (m *Monitor) remove(l *Link) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

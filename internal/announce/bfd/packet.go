@@ -36,7 +36,7 @@ type Packet struct {
 	Sender        uint32 // discriminator of the sender
 	Receiver      uint32 // discriminator of the receiver, or 0 until the sender has received it
 	DesiredMinTx  time.Duration
-	RequiredMinRx time.Duration // is 0 if the sender wants no periodic packets
+	RequiredMinRx time.Duration // 0 if the sender wants no periodic packets
 }
 
 // Encode returns the packet as sent, without authentication and with an echo interval of 0.

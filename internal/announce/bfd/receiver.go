@@ -27,7 +27,7 @@ func (k receiverKey) network() string {
 	return "udp6"
 }
 
-// receive opens a receiver, unless it is open.
+// receive opens the receiver for k, unless it is already open.
 func (m *Monitor) receive(k receiverKey) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -53,7 +53,7 @@ func (m *Monitor) receive(k receiverKey) error {
 	return nil
 }
 
-// PortError reports that another program has the port of BFD.
+// PortError reports that another program is using the BFD port.
 type PortError struct{ Port uint16 }
 
 func (e *PortError) Error() string {
@@ -90,7 +90,7 @@ func (m *Monitor) link(peer netip.Addr) *Link {
 	return m.links[peer.Unmap()]
 }
 
-// hopLimit returns the TTL or hop limit of a received packet; -1: the kernel reports none.
+// hopLimit returns the TTL or hop limit of a received packet, or -1 if the kernel did not report it.
 func hopLimit(control []byte) int {
 	messages, err := unix.ParseSocketControlMessage(control)
 	if err != nil {

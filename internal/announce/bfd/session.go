@@ -1,6 +1,6 @@
-// Package bfd lets a router detect within seconds that this node has failed, and the other way round. With BGP
-// alone, it would send packets to a dead node until the hold time ends (RFC 5880, asynchronous mode without echo
-// and authentication).
+// Package bfd lets a router and this node detect each other's failure within seconds. With BGP alone, the router would
+// send packets to a dead node until the hold time ends. The package implements RFC 5880 in asynchronous mode, without
+// echo and authentication.
 //
 //	link := monitor.Start(options) // one for each router
 //	state, err := link.State()
@@ -34,7 +34,7 @@ type Session struct {
 	State         State
 	Diagnostic    uint8
 
-	Interval time.Duration // between packets of this node
+	Interval time.Duration // between the packets that this node sends
 	Wanted   time.Duration // the advertised interval; it replaces Interval at the end of a poll
 	Polling  bool          // the peer has not confirmed Wanted yet
 
@@ -67,8 +67,8 @@ func (s *Session) Pause(now time.Time) {
 	}
 }
 
-// IsPaused reports whether the peer tolerates a pause of several seconds. A session that is
-// not up has nothing to lose.
+// IsPaused reports whether the peer tolerates a pause of several seconds. It is also true for a session that is not up,
+// which a pause cannot harm.
 func (s *Session) IsPaused() bool {
 	return s.State != Up || s.Wanted == idleInterval && !s.Polling
 }
@@ -128,9 +128,10 @@ func (s *Session) Disabled() bool {
 	return s.State == Down && s.Remote != 0 && s.Peer.State == AdminDown
 }
 
-// Advance handles the time, and returns the packet that is due, or nil.
+// Advance runs the timers, and returns the packet that is due, or nil.
 func (s *Session) Advance(now time.Time) *Packet {
-	// While this process does not run, the packets of the peer wait in the socket. So that time is no silence.
+	// If this process was stalled, the peer's packets are waiting in the socket. So the stall does not count as silence
+	// from the peer.
 	if due := s.Next(); s.State >= Init && s.heard.Before(due) && now.Sub(due) > s.timers.Interval/2 {
 		s.heard = s.heard.Add(now.Sub(due))
 	}
@@ -138,7 +139,7 @@ func (s *Session) Advance(now time.Time) *Packet {
 		s.fall(expired, now)
 		s.Remote = 0
 	}
-	if s.Polling && now.Sub(s.pollSince) >= pollTimeout { // a peer that never confirms ends the poll
+	if s.Polling && now.Sub(s.pollSince) >= pollTimeout { // give up if the peer never confirms the poll
 		s.Polling = false
 	}
 	if now.Before(s.next) {
@@ -177,7 +178,7 @@ func (s *Session) packet() Packet {
 	}
 }
 
-// Close returns the last packet: an operator ends the session.
+// Close sets the session to AdminDown, and returns the final packet to send.
 func (s *Session) Close() Packet {
 	s.State, s.Diagnostic, s.Polling = AdminDown, adminDown, false
 	return s.packet()

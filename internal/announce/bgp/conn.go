@@ -76,7 +76,7 @@ func routerID(local netip.Addr) netip.Addr {
 	h.Write(local.AsSlice())
 	var id [4]byte
 	copy(id[:], h.Sum(nil))
-	id[0] |= 1 // zero is no identifier
+	id[0] |= 1 // zero is not a valid identifier
 	return netip.AddrFrom4(id)
 }
 
@@ -98,7 +98,7 @@ func readPassword(file string) ([]byte, error) {
 
 // prepare sets the options of a socket before it connects.
 func prepare(fd int, peer netip.Addr, password []byte) error {
-	// A router with TTL security accepts only the maximum (RFC 5082), and others any value.
+	// A router with TTL security accepts only the maximum TTL (RFC 5082). Other routers accept any value.
 	if peer.Is4() {
 		_ = unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_TTL, 255)
 	} else {
@@ -131,7 +131,7 @@ func localAddr(conn *net.TCPConn) netip.Addr {
 	return a.AddrPort().Addr().Unmap()
 }
 
-// write sends the output of a session. What a timeout leaves stays there.
+// write sends a session's pending output. After a timeout, the unsent bytes stay in s.Output.
 func write(conn *net.TCPConn, s *Session, limit time.Duration) error {
 	if len(s.Output) == 0 {
 		return nil
@@ -142,14 +142,14 @@ func write(conn *net.TCPConn, s *Session, limit time.Duration) error {
 	return err
 }
 
-// reader passes received bytes on. It holds one buffer: while a session is busy, the rest
-// waits in the kernel.
+// reader reads from the connection and passes the bytes to the session's goroutine. It has only one buffer, so while
+// the session is busy, further bytes wait in the kernel.
 type reader struct {
 	conn     *net.TCPConn
 	received chan []byte // closed at the end of the connection
 	free     chan struct{}
 	quit     chan struct{}
-	err      error // valid after the end
+	err      error // valid once received is closed
 }
 
 func newReader(conn *net.TCPConn) *reader {
@@ -203,7 +203,7 @@ func (r *reader) drain(s *Session) error {
 	return nil
 }
 
-// duplicate returns a descriptor of a connection that stays open.
+// duplicate returns a copy of the connection's descriptor, which stays open after conn is closed.
 func duplicate(conn *net.TCPConn) (fd int, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -214,7 +214,7 @@ func duplicate(conn *net.TCPConn) (fd int, err error) {
 	return fd, errors.Join(err, inner)
 }
 
-// take returns the connection of a handover with its session, or nil if there is none.
+// take returns the connection and session that were handed over, or nil if there are none.
 func (h *Handover) take() (*net.TCPConn, *Session) {
 	if h == nil || h.Socket <= 0 || h.Session == nil {
 		return nil, nil

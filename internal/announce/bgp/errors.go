@@ -17,7 +17,7 @@ import (
 // Error is the reason why a session ended or did not begin, with its fix.
 type Error struct {
 	Text string
-	Do   string // the next step for an operator; "": none, lbd connects again
+	Do   string // what the operator should do; "" if lbd simply reconnects
 }
 
 func (e *Error) Error() string { return e.Text }

@@ -7,8 +7,7 @@ import (
 	"github.com/osrg/gobgp/v4/pkg/packet/bgp"
 )
 
-// The number of prefixes in one UPDATE keeps it below 4096 bytes, with any attributes that
-// the configuration permits.
+// prefixesPerUpdate keeps an UPDATE below 4096 bytes, whichever attributes the configuration adds.
 const (
 	prefixesPerUpdate = 150
 	transitionAS      = 23456 // stands for a longer AS number (RFC 6793)
@@ -28,7 +27,7 @@ func familyOf(p netip.Prefix) bgp.Family {
 	return bgp.RF_IPv6_UC
 }
 
-// open returns the first message of this node.
+// open returns the OPEN message, which this node sends first.
 func (s *Session) open() *bgp.BGPMessage {
 	capabilities := []bgp.ParameterCapabilityInterface{}
 	var kept []*bgp.CapGracefulRestartTuple
@@ -61,8 +60,8 @@ func (s *Session) updates(f bgp.Family, prefixes []netip.Prefix, hop netip.Addr)
 	for part := range slices.Chunk(prefixes, prefixesPerUpdate) {
 		attributes := s.attributes()
 		if hop.Is6() {
-			// The library sends the second address only if it is link-local. It then also takes the
-			// place of the global one, which the format requires (RFC 2545, section 3).
+			// The library sends the second next hop only if it is link-local. A link-local address is then also used in
+			// place of the global one, because the format requires both (RFC 2545, section 3).
 			reach, _ := bgp.NewPathAttributeMpReachNLRI(f, nlri(part), hop, hop)
 			all = append(all, bgp.NewBGPUpdateMessage(nil, append(attributes, reach), nil))
 			continue

@@ -9,8 +9,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// hops returns the addresses to which the router sends packets for IPv4 and IPv6 VIPs; zero: there
-// is none.
+// hops returns the next hops to which the router should send packets for IPv4 and IPv6 VIPs. A result is the zero
+// address if that family has no next hop.
 func (p *peer) hops(local netip.Addr, s *Session) (ipv4, ipv6 netip.Addr) {
 	ipv4, ipv6 = p.speaker.nextHops(local)
 	unnumbered := p.config.Interface != "" // the router may have no route to other addresses of the interface
@@ -23,11 +23,11 @@ func (p *peer) hops(local netip.Addr, s *Session) (ipv4, ipv6 netip.Addr) {
 	return ipv4, ipv6
 }
 
-// nextHops returns the next hops among the addresses of the interface that has a local address.
+// nextHops selects the next hops among the addresses of the interface that owns the address local.
 func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
 	interfaces, _ := net.Interfaces() // without them, only the local address is a next hop
 	for _, i := range interfaces {
-		if local.Zone() != "" && local.Zone() != i.Name { // VLANs have the link-local address of their card
+		if local.Zone() != "" && local.Zone() != i.Name { // VLANs share their card's link-local address
 			continue
 		}
 		if all := addressesOf(&i); slices.Contains(all, local.WithZone("")) {
@@ -37,8 +37,8 @@ func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
 	return chooseHops(local, nil, false)
 }
 
-// chooseHops returns the first address of each family that a router can reach, beginning with the
-// local one. That is never a loopback address, or a link-local one of the loopback interface.
+// chooseHops returns the first address of each family that a router can reach, trying local first. It never returns a
+// loopback address, or another link-local address of the loopback interface.
 func chooseHops(local netip.Addr, others []netip.Addr, loopback bool) (ipv4, ipv6 netip.Addr) {
 	for _, a := range append([]netip.Addr{local}, others...) {
 		switch {

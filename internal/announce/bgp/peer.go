@@ -21,11 +21,11 @@ import (
 // Bounds of a session.
 const (
 	firstPause   = time.Second     // between attempts; it doubles up to maxPause
-	maxPause     = 5 * time.Second // after the return of a link, the VIP has no route for this time
+	maxPause     = 5 * time.Second // after a link returns, the VIP may have no route for this long
 	writeTimeout = 10 * time.Second
 	closeTimeout = time.Second
 	stableAfter  = time.Minute     // a session of this duration resets the pause
-	hopInterval  = 5 * time.Second // between looks at the addresses of the interface, which are the next hops
+	hopInterval  = 5 * time.Second // how often to reread the interface's addresses, which are the next hops
 	readSize     = 16 << 10
 )
 
@@ -33,14 +33,14 @@ const (
 // crash. The workers serve meanwhile.
 const restartTime = 10 * time.Second
 
-// handOver is a reason for the end of a session, besides the subcodes of Cease: another process
-// continues it.
+// handOver is a reason for ending a session, used alongside the Cease subcodes. It means that another process continues
+// the session.
 const handOver uint8 = 255
 
 // connecting is the state without a connection.
 const connecting = "connecting"
 
-// peer connects to one router, again and again.
+// peer maintains the session with one router, and reconnects whenever it fails.
 type peer struct {
 	speaker *Speaker
 	as      uint32
@@ -50,15 +50,15 @@ type peer struct {
 	cancel  context.CancelFunc
 	done    chan struct{}
 
-	handover Handover     // valid after done
-	tried    []netip.Addr // routers at the interface since the last session; used by run only
+	handover Handover     // valid once done is closed
+	tried    []netip.Addr // routers tried on the interface since the last session; only run uses it
 
 	mu       sync.Mutex // guards the fields below
 	prefixes []netip.Prefix
-	given    bool // Announce was called; before, inherited routes stay
+	given    bool // Announce has been called; until then, inherited routes stay
 	why      uint8
 	state    api.BGPPeer
-	link     *bfd.Link // is nil if the peer has no BFD session
+	link     *bfd.Link // nil if the peer has no BFD session
 }
 
 // start connects to a router, or continues a session with it. If after is set, it first
@@ -82,7 +82,7 @@ func (p *peer) announce(prefixes []netip.Prefix) {
 	p.notify()
 }
 
-// notify lets the session look at the routes and at BFD.
+// notify wakes the session, so that it rechecks the routes and the BFD state.
 func (p *peer) notify() {
 	select {
 	case p.wake <- struct{}{}:
@@ -138,7 +138,7 @@ func (p *peer) run(h *Handover, after <-chan struct{}) {
 	}
 }
 
-// rest waits before the next attempt, but not longer than until BFD finds the router again.
+// rest waits before the next connection attempt. It returns early if BFD finds the router again.
 func (p *peer) rest(pause time.Duration) {
 	end := time.NewTimer(pause)
 	defer end.Stop()
@@ -158,7 +158,7 @@ func (p *peer) rest(pause time.Duration) {
 	}
 }
 
-// address returns that of the router; zero: no router has responded at the interface yet.
+// address returns the router's address. It is zero if no router has responded on the interface yet.
 func (p *peer) address() netip.Addr {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -197,9 +197,9 @@ func (p *peer) bfd() *bfd.Link {
 	return p.link
 }
 
-// converse runs a session until it fails or the peer ends, and owns the connection. The first
-// routes wait for BFD, because a router detects no failure before BFD is up: if the node dies
-// then, the router sends traffic to it until the hold time expires.
+// converse runs a session until it fails or the peer ends, and then closes the connection. It delays the first routes
+// until BFD is up, because the router cannot detect a failure before that. If the node died in that window, the router
+// would send it traffic until the hold time expired.
 func (p *peer) converse(conn *net.TCPConn, s *Session) error {
 	defer conn.Close()
 	in := newReader(conn)
@@ -229,7 +229,7 @@ func (p *peer) converse(conn *net.TCPConn, s *Session) error {
 			before := s.State
 			err = s.Receive(b, time.Now())
 			in.release()
-			if s.State != before { // the capabilities of the router decide about the next hops
+			if s.State != before { // the router's capabilities determine the next hops
 				routes, missing = p.routes(conn, s)
 			}
 		case <-timer.C:
@@ -261,7 +261,7 @@ func (p *peer) followBFD(s *Session, wasUp bool) (isUp bool, err error) {
 	return state == bfd.Up, nil
 }
 
-// pauseOf returns the time until a session needs attention without an event.
+// pauseOf returns how long a session may sleep if no event arrives.
 func pauseOf(s *Session) time.Duration {
 	if next := s.Next(); !next.IsZero() {
 		return min(hopInterval, time.Until(next))
@@ -327,7 +327,7 @@ func (p *peer) routes(conn *net.TCPConn, s *Session) (routes map[netip.Prefix]ne
 	return routes, missing
 }
 
-// follow records the state of a session for the status, and reports its beginning.
+// follow records a session's state for the status, and emits an event when the session is established.
 func (p *peer) follow(s *Session, missing []string) {
 	p.mu.Lock()
 	established := s.State == Established && p.state.State != string(Established)

@@ -1,6 +1,6 @@
-// Package bgp makes routers send the packets of a virtual IP address (VIP) to this node. If several nodes announce
-// one VIP, a router spreads its traffic over them (ECMP); a node that drains withdraws its route. The package
-// accepts no routes. Unlike those of a routing library, its sessions survive an upgrade of the process.
+// Package bgp makes routers send the packets for a virtual IP address (VIP) to this node. If several nodes announce the
+// same VIP, a router spreads its traffic over them (ECMP). A node that drains withdraws its route. The package never
+// accepts routes. Unlike sessions in a routing library, its sessions survive an upgrade of the process.
 //
 //	speaker := bgp.NewSpeaker(logEvent)
 //	speaker.Announce(settings, vips) // the whole list, after each change
@@ -37,7 +37,7 @@ const (
 	Established State = "established"
 )
 
-// Terms are what a session needs to know about both sides.
+// Terms are the parameters of a session, for both sides.
 type Terms struct {
 	AS, PeerAS  uint32
 	RouterID    netip.Addr
@@ -62,12 +62,12 @@ type Session struct {
 	ExtendedHop bool
 
 	Announced map[netip.Prefix]netip.Addr // routes that the peer has, with their next hops
-	Complete  bool                        // the first routes and their end were sent
+	Complete  bool                        // the initial routes and End-of-RIB were sent
 
 	Input  []byte // the beginning of an incomplete message
 	Output []byte // not written yet
 
-	heard time.Time // of the last message
+	heard time.Time // when the last message arrived
 	sent  time.Time
 }
 
@@ -78,8 +78,7 @@ func NewSession(t Terms, now time.Time) *Session {
 	return s
 }
 
-// Resume continues a session of another process. The timers begin again, and the peer gets
-// a sign of life at once.
+// Resume continues a session that another process began. It restarts the timers and sends a KEEPALIVE at once.
 func (s *Session) Resume(now time.Time) {
 	s.heard, s.sent = now, now
 	if s.Announced == nil {
@@ -88,7 +87,7 @@ func (s *Session) Resume(now time.Time) {
 	s.KeepAlive(now)
 }
 
-// KeepAlive sends a sign of life, for example before another process continues the session.
+// KeepAlive sends a KEEPALIVE, for example before another process continues the session.
 func (s *Session) KeepAlive(now time.Time) {
 	if s.State != OpenSent {
 		s.sent = now
@@ -102,15 +101,15 @@ func (s *Session) send(m *bgp.BGPMessage) {
 	}
 }
 
-// Written removes the first bytes of the output.
+// Written removes the first n bytes from Output, once they have been sent.
 func (s *Session) Written(n int) {
 	if s.Output = s.Output[n:]; len(s.Output) == 0 {
 		s.Output = nil
 	}
 }
 
-// Receive handles bytes of the peer. After an error, the output ends with the notification
-// for the peer, and the session is over.
+// Receive handles bytes from the peer. After an error, the session is over, and Output ends with the notification to
+// send to the peer.
 func (s *Session) Receive(b []byte, now time.Time) error {
 	s.Input = append(s.Input, b...)
 	for len(s.Input) >= bgp.BGP_HEADER_LENGTH {
@@ -209,7 +208,7 @@ func (s *Session) receiveOpen(o *bgp.BGPOpen, now time.Time) error {
 	return nil
 }
 
-// Advance handles the time. An error ends the session.
+// Advance runs the hold and keepalive timers. An error ends the session.
 func (s *Session) Advance(now time.Time) error {
 	if s.HoldTime == 0 {
 		return nil
@@ -223,7 +222,7 @@ func (s *Session) Advance(now time.Time) error {
 	return nil
 }
 
-// Next returns when Advance is due; the zero time: never.
+// Next returns when Advance should be called next, or the zero time for never.
 func (s *Session) Next() time.Time {
 	if s.HoldTime == 0 {
 		return time.Time{}
@@ -285,7 +284,7 @@ func (s *Session) change(f bgp.Family, gone []netip.Prefix, added map[netip.Addr
 	}
 }
 
-// vips returns the addresses to which the peer has a route, in their order.
+// vips returns the addresses to which the peer has a route, sorted.
 func (s *Session) vips() []netip.Addr {
 	all := make([]netip.Addr, 0, len(s.Announced))
 	for p := range s.Announced {
@@ -295,8 +294,8 @@ func (s *Session) vips() []netip.Addr {
 	return all
 }
 
-// Close withdraws nothing, but ends the session by a notification, after which the peer
-// removes all routes at once.
+// Close ends the session with a Cease notification. No withdrawals are needed, because the peer then removes all routes
+// at once.
 func (s *Session) Close(subcode uint8) {
 	s.send(bgp.NewBGPNotificationMessage(bgp.BGP_ERROR_CEASE, subcode, nil))
 }

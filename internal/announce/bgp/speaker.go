@@ -22,12 +22,12 @@ import (
 type Speaker struct {
 	note func(lb.Event)
 	bfd  bfd.Monitor
-	// nextHops returns the addresses of both families that belong to the local address of a session.
+	// nextHops returns the IPv4 and IPv6 next hops for a session with this local address.
 	nextHops func(local netip.Addr) (ipv4, ipv6 netip.Addr)
 
 	mu        sync.Mutex       // guards the fields below
 	peers     map[string]*peer // by config.BGPPeer.Name
-	withdrawn bool             // this node stops, and announces nothing any more
+	withdrawn bool             // this node is stopping and announces nothing any more
 	closed    bool
 }
 
@@ -39,11 +39,11 @@ func NewSpeaker(note func(lb.Event)) *Speaker {
 
 // Handover is a session that another process continues.
 type Handover struct {
-	Peer    netip.Addr    `json:"peer"`              // zero: the router at an interface is not found yet
+	Peer    netip.Addr    `json:"peer"`              // zero if the router on an interface has not been found yet
 	Socket  int           `json:"socket,omitempty"`  // descriptor of the connection
-	Session *Session      `json:"session,omitempty"` // is nil if there is no connection
+	Session *Session      `json:"session,omitempty"` // nil if there is no connection
 	BFD     *bfd.Handover `json:"bfd,omitempty"`
-	// The session began with these settings. The field is nil if they are unknown.
+	// AS and Config are the settings that the session began with. Config is nil if they are unknown.
 	AS     uint32          `json:"as,omitempty"`
 	Config *config.BGPPeer `json:"config,omitempty"`
 }
@@ -86,7 +86,7 @@ func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 		for _, p := range c.Peers {
 			wanted[p.Name()] = true
 			routes := routesFor(p, addresses)
-			p.VIPs = nil // another choice of VIPs does not end the session
+			p.VIPs = nil // changing the VIP selection must not end the session
 			old := s.peers[p.Name()]
 			if old != nil && old.as == c.AS && reflect.DeepEqual(old.config, p) {
 				old.announce(routes)
@@ -119,7 +119,7 @@ func routesFor(router config.BGPPeer, addresses []netip.Addr) (routes []netip.Pr
 	return routes
 }
 
-// Peers returns the state of the sessions, by interface and address.
+// Peers returns the state of the sessions, sorted by interface and address.
 func (s *Speaker) Peers() []api.BGPPeer {
 	all := []api.BGPPeer{}
 	for _, p := range s.all() {
@@ -184,8 +184,8 @@ func (s *Speaker) await(ctx context.Context, limit time.Duration, holds func(*pe
 	}
 }
 
-// HandOver ends all sessions on this process without a message to the routers, and returns
-// them for the next process. The caller owns the sockets.
+// HandOver stops running all sessions in this process without telling the routers, and returns the sessions for the
+// next process. The caller owns the sockets.
 func (s *Speaker) HandOver() []Handover {
 	s.mu.Lock()
 	s.closed = true

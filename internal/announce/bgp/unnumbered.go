@@ -21,14 +21,14 @@ const (
 	searchRounds = 4
 )
 
-// Groups of a link (RFC 4291, section 2.7.1).
+// Link-local multicast groups (RFC 4291, section 2.7.1).
 var (
 	allNodes   = netip.MustParseAddr("ff02::1")
 	allRouters = netip.MustParseAddr("ff02::2")
 )
 
-// locate returns the address of the router. At an interface it searches before each connection, because
-// a replaced router has another address, and a restarted one has lost that of this node.
+// locate returns the router's address. For a peer that is configured by interface, it searches again before each
+// connection. A replaced router has a different address, and a restarted router has forgotten this node's address.
 func (p *peer) locate() (netip.Addr, error) {
 	if p.config.Interface == "" {
 		return p.config.Address, nil
@@ -53,8 +53,8 @@ func (p *peer) locate() (netip.Addr, error) {
 	return router, nil
 }
 
-// watchInterface ends the input of a connection when its interface is removed or recreated, until stop is called. The kernel
-// reports no error, so the session would last for its hold time.
+// watchInterface shuts down the read side of conn if its interface is removed or recreated, until stop is called. The
+// kernel reports no error in that case, so the session would otherwise last until its hold time expires.
 func (p *peer) watchInterface(conn *net.TCPConn) (stop func()) {
 	ctx, stop := context.WithCancel(p.ctx)
 	if p.config.Interface == "" {
@@ -75,7 +75,7 @@ func (p *peer) watchInterface(conn *net.TCPConn) (stop func()) {
 			if err != nil || slices.ContainsFunc(all, func(i net.Interface) bool { return i.Index == first.Index }) {
 				continue
 			}
-			if _, err := net.InterfaceByIndex(first.Index); err != nil { // a list can omit one while others change
+			if _, err := net.InterfaceByIndex(first.Index); err != nil { // a listing can miss an interface while others change
 				_ = conn.CloseRead()
 				return
 			}
@@ -90,8 +90,8 @@ const watchEvery = 2 * time.Second
 // maxTried bounds the hosts of a link that are tried in turn.
 const maxTried = 64
 
-// findRouter returns the link-local address of a router at an interface, with its zone. Other hosts that
-// forward packets respond as well, so it returns one of tried only if no other one responds.
+// findRouter returns the link-local address, with zone, of a router on an interface. Other hosts that forward packets
+// respond too, so it returns an address from tried only if no untried host responds.
 func findRouter(ctx context.Context, name string, tried []netip.Addr) (netip.Addr, error) {
 	i, conn, err := listenAt(name)
 	if err != nil {
@@ -126,7 +126,8 @@ func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
 	if at < 0 {
 		return nil, nil, &Error{"the interface " + name + " has no link-local IPv6 address", "enable IPv6 on it: ip -6 address show " + name}
 	}
-	// Package net remembers the index of a name for a minute, also if the interface is recreated. A number refreshes that.
+	// Package net caches an interface name's index for a minute, even if the interface is recreated. Using the numeric
+	// index as the zone refreshes that cache.
 	conn, err := icmp.ListenPacket("ip6:58", addresses[at].WithZone(strconv.Itoa(i.Index)).String())
 	if errors.Is(err, os.ErrPermission) {
 		return nil, nil, &Error{"search for the router: " + err.Error(), "give lbd CAP_NET_RAW"}
@@ -143,9 +144,11 @@ func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
 	return i, conn, nil
 }
 
-// solicit sends three messages (RFC 4861, section 4). FRR accepts a session only from an address from which
-// it has an advertisement; with a lifetime of 0 it makes this node no default router. A solicitation finds
-// routers that advertise themselves, and an echo request those that do not.
+// solicit sends three messages (RFC 4861, section 4).
+//   - A router advertisement, because FRR accepts a session only from an address that has advertised itself. Its
+//     lifetime is 0, so this node does not become a default router.
+//   - A router solicitation, which finds routers that advertise themselves.
+//   - An echo request, which finds routers that do not.
 func solicit(conn *icmp.PacketConn, i *net.Interface) error {
 	var source []byte // the option with the link-layer address
 	if len(i.HardwareAddr) == 6 {
@@ -169,7 +172,7 @@ func solicit(conn *icmp.PacketConn, i *net.Interface) error {
 // awaitRouter returns the first router that responds and is not among tried. At the deadline of conn it
 // returns one of tried that has responded, or the zero address.
 func awaitRouter(conn *icmp.PacketConn, tried []netip.Addr) netip.Addr {
-	first := len(tried) // index of the one whose attempt is the oldest
+	first := len(tried) // index of the responder that was tried longest ago
 	b := make([]byte, 1)
 	for {
 		_, from, err := conn.ReadFrom(b)

@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	probes     = 3 // without a reply, before the node claims a VIP
+	probes     = 3 // unanswered probes before the node claims a VIP
 	probeEvery = 150 * time.Millisecond
-	// retryAfter is the pause between the checks of an address that a foreign host has.
+	// retryAfter is the pause before probing again for an address that a foreign host is using.
 	retryAfter = 2 * time.Second
-	// yieldFor is how long a node continues to reply after another one became the owner. It
-	// covers the probes of that node, so that some node replies at any time.
+	// yieldFor is how long a node keeps replying after another node became the owner. It covers the new owner's
+	// probing, so that some node replies at all times.
 	yieldFor      = 2 * time.Second
 	announceEvery = time.Minute
 	defendEvery   = 10 * time.Second // between announcements against a foreign host (RFC 5227, section 2.4)
@@ -25,9 +25,9 @@ const (
 
 const conflictEvent = "vip.conflict"
 
-// pauses follow the first announcements of a VIP. One may be lost. The second one comes after
-// the programs of a dead owner have stopped (LOOPS_FAILED_AFTER in bpf/resolve.h), and the last
-// one after a live owner has.
+// pauses are the delays between the first announcements of a VIP, which are repeated because one may be lost. The
+// second pause ends after a dead owner's programs have stopped replying (LOOPS_FAILED_AFTER in bpf/resolve.h). The last
+// ends after a live owner has stopped.
 var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
 
 // claims decides for which VIPs this node probes, replies and sends announcements. It uses
@@ -41,7 +41,7 @@ type claims struct {
 
 type claim struct {
 	state     steering.ClaimState
-	next      time.Time // of the next frame, or the end of the state
+	next      time.Time // when to send the next frame, or when the state ends
 	sent      int       // probes or announcements in this state
 	announced time.Time // the last announcement
 
@@ -56,7 +56,7 @@ type output struct {
 	probe bool
 }
 
-// newClaims continues the replies of an earlier process.
+// newClaims starts with the VIPs in held, for which an earlier process was already replying.
 func newClaims(held []netip.Addr, now time.Time) *claims {
 	c := &claims{of: map[netip.Addr]*claim{}}
 	for _, vip := range held {
@@ -81,7 +81,7 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 		}
 	}
 	for vip, one := range c.of {
-		if a.Peers[one.foreign] != "" { // a node whose record came after its frames
+		if a.Peers[one.foreign] != "" { // the host turned out to be a node whose gossip record arrived late
 			one.foreign, one.reported = "", false
 		}
 		switch {
@@ -105,7 +105,7 @@ func (c *claims) relink(linked bool, now time.Time) {
 	}
 }
 
-// hear handles a message of another host that has the address of a VIP.
+// hear handles a message from another host that is using a VIP's address.
 func (c *claims) hear(m message, now time.Time) {
 	one, mac := c.of[m.vip], m.mac.String()
 	switch {
@@ -119,8 +119,8 @@ func (c *claims) hear(m message, now time.Time) {
 		one.next = earlier(one.next, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
 	default:
-		// After its start, a node does not have the MAC addresses of its peers. So only a
-		// reply to repeated probes is a conflict.
+		// Just after its start, a node does not know its peers' MAC addresses yet. So it reports a conflict only if the
+		// same host also answers a later probe.
 		if again := one.foreign == mac && now.Sub(one.heard) >= retryAfter; again {
 			c.reportConflict(m.vip, one, "has the address, so this node does not reply for it")
 		} else if one.foreign == mac && !one.reported {
@@ -159,7 +159,7 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 		c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
 		return nil
 	case c.unlinked:
-		one.next = now.Add(announceEvery) // or relink
+		one.next = now.Add(announceEvery) // relink brings this forward when a link returns
 		return nil
 	case one.state != steering.ClaimReplying && one.sent < probes:
 		one.sent, one.next = one.sent+1, now.Add(probeEvery)
@@ -189,7 +189,7 @@ func (c *claims) replying() (vips []netip.Addr) {
 	return vips
 }
 
-// list returns the claims for the status, by VIP.
+// list returns the claims for the status, sorted by VIP.
 func (c *claims) list() []steering.Claim {
 	var all []steering.Claim
 	for vip, one := range c.of {

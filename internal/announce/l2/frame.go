@@ -30,12 +30,12 @@ var (
 type message struct {
 	vip    netip.Addr
 	asks   bool       // it looks up the address
-	sender netip.Addr // of a lookup; unspecified: a host that has no address yet
+	sender netip.Addr // who is asking; unspecified for a host that has no address yet
 	mac    net.HardwareAddr
 }
 
-// probe returns a frame that looks up an address without using one: RFC 5227, section 2.1.1,
-// and RFC 4862, section 5.4.2.
+// probe returns a frame that looks up an address without giving a sender address (RFC 5227, section 2.1.1, and RFC
+// 4862, section 5.4.2).
 func probe(mac net.HardwareAddr, vip netip.Addr) []byte {
 	if vip.Is4() {
 		return arp(arpRequest, mac, netip.IPv4Unspecified(), broadcast, noMAC, vip)
@@ -90,8 +90,8 @@ func parseARP(b []byte) (m message, ok bool) {
 	return m, m.asks || !sender.IsUnspecified()
 }
 
-// neighbourFrame returns a message about an address, with the MAC address in an option
-// unless that is 0.
+// neighbourFrame returns a neighbour discovery frame about vip. Unless option is 0, the MAC address is included as an
+// option of that type.
 func neighbourFrame(kind byte, flags uint32, mac, to net.HardwareAddr, source, destination, vip netip.Addr, option byte) []byte {
 	body := binary.BigEndian.AppendUint32([]byte{kind, 0, 0, 0}, flags)
 	body = append(body, vip.AsSlice()...)
@@ -105,7 +105,8 @@ func neighbourFrame(kind byte, flags uint32, mac, to net.HardwareAddr, source, d
 	return append(f, body...)
 }
 
-// checksum returns that of an ICMPv6 message between two addresses (RFC 8200, section 8.1).
+// checksum computes the ICMPv6 checksum of body. addresses holds the source and destination address (RFC 8200, section
+// 8.1).
 func checksum(addresses, body []byte) uint16 {
 	sum := uint32(len(body)) + unix.IPPROTO_ICMPV6
 	for _, part := range [][]byte{addresses, body} {

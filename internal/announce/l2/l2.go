@@ -1,12 +1,11 @@
 // Package l2 makes VIPs reachable in a LAN whose router has no routes for them: one node
 // replies to ARP and neighbour discovery for each VIP.
 //
-// The cluster assigns the VIPs. Before an Announcer claims one, it probes for the address, and
-// leaves it to a foreign host that has it. Programs in the kernel reply to the lookups
-// (Options.ReplyFor), so that replies continue without this process. The Announcer replies to
-// those that the programs pass.
+// The cluster assigns the VIPs. Before an Announcer claims a VIP, it probes for the address, and backs off if a foreign
+// host is using it. BPF programs answer the lookups (Options.ReplyFor), so that replies continue without this process.
+// The Announcer answers any lookups that the programs let through.
 //
-// All methods may be called concurrently. Start at Open and Run; claims.go decides.
+// All methods may be called concurrently. Start reading at Open and Run. The decisions are made in claims.go.
 package l2
 
 import (
@@ -25,8 +24,8 @@ import (
 
 // Options configures an Announcer.
 type Options struct {
-	Interfaces []string     // in the networks of the VIPs
-	Held       []netip.Addr // VIPs for which programs reply since an earlier process
+	Interfaces []string     // the interfaces in the VIPs' networks
+	Held       []netip.Addr // VIPs that the programs still answer for, from an earlier process
 	// ReplyFor lets the programs in the kernel reply for exactly these VIPs, by index of the interface.
 	ReplyFor func(map[int][]netip.Addr) error
 	Note     func(lb.Event)
@@ -36,7 +35,7 @@ type Options struct {
 // Announcer replies to lookups of the VIPs that it is assigned.
 type Announcer struct {
 	options  Options
-	monitor  *netdev.Monitor // is nil while it cannot be opened
+	monitor  *netdev.Monitor // nil while it cannot be opened
 	layout                   // owned by Run
 	received chan received
 	wake     chan struct{}
@@ -75,7 +74,7 @@ func (a *Announcer) Assign(to steering.Assignment) {
 	a.mu.Unlock()
 	select {
 	case a.wake <- struct{}{}:
-	default: // a token is already there
+	default: // a wake-up is already pending
 	}
 }
 
@@ -121,7 +120,8 @@ func (a *Announcer) close() {
 	a.receivers.Wait()
 }
 
-// assign passes the assigned VIPs to the claims, except those of networks in which this node does not announce.
+// assign passes the assigned VIPs to the claims. It leaves out VIPs that belong to a network in which this node does
+// not announce.
 func (a *Announcer) assign() {
 	a.mu.Lock()
 	assigned := a.assigned
@@ -211,8 +211,8 @@ func (a *Announcer) handle(r received) {
 	}
 }
 
-// step makes the claims that are due, and returns the time of the next step. The programs
-// reply before hosts get the announcement.
+// step advances the claims that are due, and returns the time of the next step. It updates the programs first, so that
+// they already reply when hosts receive the announcement.
 func (a *Announcer) step() time.Time {
 	before := a.claims.replying()
 	due, next := a.claims.step(time.Now())

@@ -8,12 +8,13 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// layout decides on which links a VIP is announced: only in its own network, and there by one MAC address.
+// layout decides on which links a VIP is announced. A VIP is announced only in its own network, and with only one MAC
+// address there.
 type layout struct {
 	links    []*link
 	own      map[string]bool      // MAC addresses of all interfaces of this host
-	networks []netip.Prefix       // of all these interfaces
-	replies  map[int][]netip.Addr // of the last call of moved
+	networks []netip.Prefix       // networks of all those interfaces
+	replies  map[int][]netip.Addr // argument of the last call of moved
 }
 
 // read records the MAC addresses and networks of the host.
@@ -48,7 +49,8 @@ func hasVersion(networks []netip.Prefix, of netip.Addr) bool {
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Addr().Is4() == of.Is4() })
 }
 
-// homes returns the links that announce a VIP now. Of several links in one LAN, that is the first one that works.
+// homes returns the links on which a VIP is currently announced. If several links are in the same LAN, only the first
+// working one is used.
 func (y *layout) homes(vip netip.Addr) (homes []*link) {
 	for _, l := range y.candidates(vip) {
 		if l.frames != nil && !slices.ContainsFunc(homes, l.sharesLAN) {
@@ -58,9 +60,10 @@ func (y *layout) homes(vip netip.Addr) (homes []*link) {
 	return homes
 }
 
-// candidates returns the links with the smallest network that contains a VIP. If no link has such a network, any link
-// may be the right one, because a router can have the VIP on a link without addresses of that network. But a
-// link with other networks is wrong if the VIP belongs to another interface, or may belong to a missing one.
+// candidates returns the links that have the most specific network containing vip. If no link has such a network, every
+// link is a candidate, because a router may route the VIP to a link that has no address in its network. The exception
+// is when the VIP belongs to another interface's network, or might belong to a missing interface. Links that have other
+// networks of the same IP version are then ruled out.
 func (y *layout) candidates(vip netip.Addr) (found []*link) {
 	best := -1
 	for _, l := range y.links {
@@ -108,7 +111,7 @@ func (y *layout) noteTwin(on *link, from net.HardwareAddr) bool {
 	return true
 }
 
-// byInterface returns the VIPs by the indexes of their homes.
+// byInterface groups VIPs by the index of each interface that announces them.
 func (y *layout) byInterface(vips []netip.Addr) map[int][]netip.Addr {
 	all := map[int][]netip.Addr{}
 	for _, vip := range vips {
@@ -119,7 +122,8 @@ func (y *layout) byInterface(vips []netip.Addr) map[int][]netip.Addr {
 	return all
 }
 
-// moved reports whether a VIP has other homes than in the last call. Hosts then need announcements.
+// moved reports whether any VIP is announced on different links than at the last call. Hosts then need new
+// announcements.
 func (y *layout) moved(replies map[int][]netip.Addr) bool {
 	before, now := homesByVIP(y.replies), homesByVIP(replies)
 	y.replies = replies

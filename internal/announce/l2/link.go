@@ -19,16 +19,16 @@ type link struct {
 	index int
 	mac   net.HardwareAddr
 
-	networks []netip.Prefix // the last known ones, because addresses may leave with the link
+	networks []netip.Prefix // last known networks, kept because addresses may vanish with the link
 	missing  bool           // the interface has never existed, so its networks are unknown
 	twin     *link          // an earlier link whose frames arrive at this one
 
-	frames *os.File // sends all frames and receives ARP; it is nil while the interface is missing
-	icmp   *os.File // receives neighbour discovery; it is nil without IPv6
+	frames *os.File // sends all frames and receives ARP; nil while the interface is missing
+	icmp   *os.File // receives neighbour discovery; nil without IPv6
 }
 
-// refresh applies the state of the interface, and reports whether its sockets are new, because another
-// interface has the name now.
+// refresh updates l from the interface's current state. It reports whether it opened new sockets, for example because
+// the name now refers to a different interface.
 func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 	named := h.Named(l.name)
 	if named == nil {
