@@ -33,7 +33,8 @@ func (t Target) withRequest(err error) error {
 	return fmt.Errorf("%w (sent %s with %s)", err, request, strings.Join(headers, ", "))
 }
 
-// fixFor returns advice if a failure suggests that the backend works but is not addressed correctly, and otherwise "".
+// fixFor returns advice if a failure suggests that the backend works but the check addresses it wrongly. Otherwise it
+// returns "".
 func (t Target) fixFor(err error) string {
 	var response statusError
 	isSocket := strings.HasPrefix(t.address(), "unix:")

@@ -46,8 +46,9 @@ func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 	return detail, nil
 }
 
-// readPast reads until the input, which begins with in, contains want. It returns the bytes after want.
-// If the step has sent a message, in is the rest of an earlier response, and does not show that the server has responded.
+// readPast reads until the input contains want, and returns the bytes after want. in holds input that was already read.
+// If sent is true, the step has just sent a message, so in is left over from an earlier response and does not prove
+// that the server has answered.
 func (t Target) readPast(conn io.Reader, in, want []byte, sent bool) (rest []byte, err error) {
 	earlier := 0
 	if sent {
@@ -91,12 +92,12 @@ func probeDatabase(ctx context.Context, conn net.Conn, t Target) (detail string,
 		detail, err = database.Redis(conn, c.Redis)
 	}
 	if secure != nil {
-		defer secure.Close() // PostgreSQL logs an end without close_notify
+		defer secure.Close() // PostgreSQL logs a connection that ends without close_notify
 	}
 	if err != nil {
 		return "", describeError(name, err, t.Check.Timeout)
 	}
-	if err := checkExpiry(secure, t.Check.Certificate); err != nil { // not earlier, which would abort the handshake of MySQL
+	if err := checkExpiry(secure, t.Check.Certificate); err != nil { // checked last, because failing earlier would abort MySQL's handshake
 		return "", err
 	}
 	return detail, nil

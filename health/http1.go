@@ -18,7 +18,7 @@ type response struct {
 	grpcStatus string
 	grpcText   string
 	body       []byte // first maxBody bytes
-	bodyErr    error  // is nil if the body is complete, or longer than maxBody
+	bodyErr    error  // nil if the body is complete, or longer than maxBody
 }
 
 // maxInterim bounds the interim responses before the final one, in bytes.

@@ -17,7 +17,7 @@ type call struct {
 	response response
 	hasHead  bool // the head of the final response was received
 	finished bool
-	err      error // is nil if the response is complete
+	err      error // nil if the response is complete
 }
 
 var errLargeHead = errors.New("the response headers exceed the limit")

@@ -1,10 +1,12 @@
 // Package health finds failed backends before clients do, by active health checks. One lost probe must not remove
 // a backend, and a large cluster must not flood it with probes.
 //
-// A Monitor probes each target at intervals. After rise successes or fall failures in a row it reports a change. A
-// reload resets the results of a target only if its pool, address or check changes. Start at Monitor.Run. state.go
-// has the rule for changes, probe.go the probes, dialogue.go and udp.go those without HTTP, refusal.go the signs of a busy
-// backend, and share.go the exchange of results in a cluster.
+// A Monitor probes each target at intervals. It reports a change after `rise` consecutive successes or `fall`
+// consecutive failures. A reload resets a target's results only if its pool, address or check changes.
+//
+// Start reading at Monitor.Run. state.go decides when health changes, and probe.go runs the probes, with dialogue.go
+// and udp.go for protocols other than HTTP. refusal.go recognises a busy backend, and share.go exchanges results within
+// a cluster.
 //
 // All methods of a Monitor may be called concurrently.
 //
@@ -41,32 +43,33 @@ import (
 
 // Target is one backend to probe.
 type Target struct {
-	ID       lb.BackendID
-	Name     string              // host name and port that resolved to the address, for TLS and Host; "": none
+	ID lb.BackendID
+	// Name is the host name and port that resolved to the address, or "". It is used for TLS and the Host header.
+	Name     string
 	IPv6     netip.Addr          // see config.Backend
-	Check    config.Check        // of this backend, with all defaults; see config.Check.For
-	Protocol config.PoolProtocol // of the pool; "": HTTP/1.1
+	Check    config.Check        // this backend's check with defaults applied; see config.Check.For
+	Protocol config.PoolProtocol // the pool's protocol; "" means HTTP/1.1
 	TLS      *tls.Config         // encrypts the connections to the backend, unless it is nil
 	Proxy    bool                // connections begin with a PROXY header
-	ProxyV1  bool                // of version 1
-	Bind     netip.Addr          // source address; invalid: the kernel chooses it
+	ProxyV1  bool                // use version 1 of the PROXY header
+	Bind     netip.Addr          // source address; if zero, the kernel chooses
 	Limits   config.Limits       // bounds the head of a response; the zero value selects the defaults
 	ByRole   bool                // the result decides which backend gets writes; see config.Pool.AwaitsCheck
 
-	// Path, unless it is zero, is probed by Options.ProbePath at the times of Check. Each node has its
-	// own path to a backend, so it never uses the results of other nodes.
+	// Path, if set, makes this a path probe. Options.ProbePath is then called on the schedule given by Check. Each node
+	// has its own path to a backend, so other nodes' results are never used.
 	Path steering.BackendPath
 }
 
 func (t Target) isPath() bool { return t.Path.Forward != "" }
 
-// Change is a backend that has another health than before.
+// Change reports that a backend's health has changed.
 type Change struct {
 	ID       lb.BackendID
 	From, To lb.Health
 	At       time.Time
 	Detail   string // result of the last probe
-	ByRole   bool   // of the Target
+	ByRole   bool   // copied from the Target
 }
 
 // Event returns the change as an event for operators.
@@ -76,32 +79,34 @@ func (c Change) Event() lb.Event {
 
 const (
 	maxResults        = 8       // per target
-	maxPendingChanges = 1 << 16 // while Options.Changed is busy
+	maxPendingChanges = 1 << 16 // changes queued while Options.Changed is busy
 	minInterval       = 100 * time.Millisecond
 )
 
 // Options configures a Monitor. The zero value is usable.
 type Options struct {
-	// Changed is called for each change, in order and one at a time. Probes continue
-	// meanwhile, and it can call methods of the Monitor. Nil: changes are not reported.
+	// Changed is called for each change, in order and one at a time. Probes continue meanwhile, and it may call the
+	// Monitor's methods. If it is nil, changes are not reported.
 	Changed   func(Change)
-	MaxProbes int // at the same time; default 256
-	// Served reports whether a backend has recently responded to a request with a status
-	// that the check expects. It can block for a second. It tells a full accept queue from a dead host, and may be nil.
+	MaxProbes int // limit on concurrent probes; default 256
+	// Served reports whether a backend has recently answered a real request with a status that the check expects. The
+	// Monitor uses it to distinguish a full accept queue from a dead host. It may block for a second, and may be nil.
 	Served func(id lb.BackendID, within time.Duration) bool
-	// Excluded reports whether an operator keeps traffic away from a backend. It must not block, or call the Monitor. Nil: none is.
+	// Excluded reports whether an operator keeps traffic away from a backend. It must not block or call the Monitor. If
+	// it is nil, no backend is excluded.
 	Excluded func(lb.BackendID) bool
-	// Funcs has a function for each name that a check has in Func.
+	// Funcs holds the custom checks, keyed by the name that a check gives in Func.
 	Funcs map[string]func(ctx context.Context, address string) error
-	// Dial opens the connection of a probe. Nil: a socket of this host.
+	// Dial opens a probe's connection. If it is nil, an ordinary socket is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// AsWorker runs connect with the rights of the processes that send requests, so that a Unix socket which they may not
-	// open also fails its check. If it is nil, probes have the rights of this process.
+	// AsWorker runs connect with the permissions of the worker processes, so that a Unix socket which they cannot open
+	// also fails its check. If it is nil, probes use this process's permissions.
 	AsWorker func(connect func() error) error
 	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
 	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
-	// DialPath opens the flow of a udp or dns check on the path of a service, which via describes. The flow ends with ctx.
-	// If DialPath is nil, or returns neither a flow nor an error, the check goes to the address of the backend.
+	// DialPath opens a flow for a udp or dns check along a service's path to the backend. via describes that path. The
+	// flow ends with ctx. If DialPath is nil, or returns neither a flow nor an error, the check goes directly to the
+	// backend's address.
 	DialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
 }
 
@@ -112,15 +117,15 @@ type Monitor struct {
 	excluded   func(lb.BackendID) bool
 	prober     prober
 	inProgress chan struct{} // one element per probe in progress
-	wake       chan struct{} // the schedule has a new first entry
-	hasChanges chan struct{} // changes is not empty
+	wake       chan struct{} // signalled when the schedule has a new first entry
+	hasChanges chan struct{} // signalled when changes is not empty
 
 	mu      sync.Mutex // guards what follows, and every target's fields
 	targets map[key]*target
 	byPool  map[string][]*target
 	ignored map[lb.BackendID]bool      // see Ignore
 	failing map[lb.BackendID]lb.Health // the targets that are down or busy
-	up      upSets                     // a cache for Results; each change in a pool deletes its entry
+	up      upSets                     // cache for Results; any change in a pool deletes its entry
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
 
@@ -129,8 +134,8 @@ type Monitor struct {
 	recent  bool                 // see Restore
 }
 
-// key identifies the state of a target across updates. Its hash must be equal in all versions, so a new field of
-// config.Check needs json:",omitzero".
+// key identifies a target's state across updates. Its hash must stay the same between versions of lbd, so a new field
+// in config.Check needs json:",omitzero".
 type key struct {
 	id    lb.BackendID
 	check string
@@ -145,8 +150,8 @@ func (t Target) key() key {
 	return key{t.ID, string(text)}
 }
 
-// withoutSecrets clears the values that may be credentials. Hashes of keys reach gossip and the disk, where
-// they would let a reader test guesses. A backend also keeps its state when a credential is replaced.
+// withoutSecrets clears the values that may be credentials. Key hashes are gossiped and saved to disk, where they would
+// let a reader test password guesses. Clearing them also lets a backend keep its state when a credential is replaced.
 func withoutSecrets(c config.Check) config.Check {
 	c.Headers, c.Send, c.Steps = nil, "", slices.Clone(c.Steps)
 	for i := range c.Steps {
@@ -171,23 +176,23 @@ func withoutSecrets(c config.Check) config.Check {
 type target struct {
 	Target
 	key       key
-	hash      uint64 // of key; identifies the target in gossip records
+	hash      uint64 // hash of key; identifies the target in gossip records
 	nextProbe time.Time
 	inFlight  bool // a probe is in progress
-	removed   bool // by an update
+	removed   bool // an update has removed the target
 
 	assigned      bool     // this node is one of the probers
-	probing       bool     // assigned, or no prober has a result
+	probing       bool     // this node probes it, because it is assigned or no prober has a result
 	scheduled     bool     // in Monitor.due
 	probers       []string // the nodes that probe it, or nil if all nodes do
-	formerProbers []string // before the last change of the nodes
+	formerProbers []string // the probers before the list of nodes last changed
 	peers         peerResults
 	fastProbes    int // number of further probes at the short interval
-	extraProbes   int // that accompany the next probe, see lostProbes
+	extraProbes   int // extra probes to send with the next one; see lostProbes
 
 	passedEarlier bool      // it was up or busy before a restart, or with its previous check
 	refusedAt     time.Time // start of the last probe that found the port closed
-	relievedAt    time.Time // since when it is silent although others take its traffic; else zero
+	relievedAt    time.Time // since when it has been silent although others take its traffic, or zero
 
 	state   state
 	since   time.Time
@@ -233,7 +238,7 @@ func New(o Options) *Monitor {
 // probe.
 func (m *Monitor) Update(targets []Target) { m.UpdateExcept(targets, nil) }
 
-// UpdateExcept is Update, but keeps the targets of the unchanged pools, which the list must omit.
+// UpdateExcept is like Update, but leaves the pools in unchanged as they are. targets must not include their backends.
 func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -256,7 +261,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	}
 	listed := m.list(targets, passed)
 	if len(m.targets) > 0 {
-		m.saved = nil // it is for the first targets after a restart
+		m.saved = nil // the saved results apply only to the first targets after a restart
 	}
 	for _, t := range before {
 		if t.removed {
@@ -268,7 +273,8 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.applyPeerResults(slices.Values(listed))
 }
 
-// list finds or creates the states of targets, and adds them to their pools. passed is for target.passedEarlier.
+// list finds or creates the state of each target, and adds it to its pool. passed supplies target.passedEarlier for new
+// targets.
 func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target {
 	listed := make([]*target, 0, len(targets))
 	var k key
@@ -326,7 +332,7 @@ func (m *Monitor) pruneSchedule() {
 	m.reschedule()
 }
 
-// Run probes the targets until ctx ends, and returns after the probes in progress.
+// Run probes the targets until ctx ends. It waits for the probes in progress before it returns.
 func (m *Monitor) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -441,8 +447,8 @@ func (t *target) noteChange(from lb.Health, reason string) {
 	t.since, t.reason = time.Now(), reason
 }
 
-// interval returns the time between probes. It is short after Suspect, and while the last
-// results contradict the state of the target, so that a change is confirmed soon.
+// interval returns the time between probes. It is shortened after Suspect, and while the latest results contradict the
+// target's state, so that a change is confirmed quickly.
 func (t *target) interval() time.Duration {
 	if t.fastProbes == 0 && !t.state.isContradicted() {
 		return t.Check.Interval
@@ -450,8 +456,8 @@ func (t *target) interval() time.Duration {
 	return min(cmp.Or(t.Check.Fast, max(t.Check.Interval/4, minInterval)), t.Check.Interval)
 }
 
-// queueChange records a change, and queues it for Options.Changed. If that function does not return, the
-// oldest changes are dropped; Health still returns the current state.
+// queueChange records a change, and queues it for Options.Changed. If that callback hangs and the queue fills up, the
+// oldest changes are dropped. Health still returns the current state.
 func (m *Monitor) queueChange(c Change) {
 	delete(m.up, c.ID.Pool)
 	if c.To.Fails() {

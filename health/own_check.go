@@ -8,10 +8,11 @@ import (
 	"sync"
 )
 
-// ownChecks calls the checks of a program. One that ignores its context costs one goroutine for each backend.
+// ownChecks runs the custom checks in Options.Funcs. A check that ignores its context leaks at most one goroutine per
+// backend.
 type ownChecks struct {
 	byName  map[string]func(ctx context.Context, address string) error
-	running sync.Map // has the lb.BackendID of each call in progress
+	running sync.Map // set of the lb.BackendIDs with a call in progress
 }
 
 func (o *ownChecks) probe(ctx context.Context, t Target) (detail string, err error) {
@@ -33,7 +34,8 @@ func (o *ownChecks) probe(ctx context.Context, t Target) (detail string, err err
 	}
 }
 
-// call returns an error of one short line, because it goes into tables and to other nodes.
+// call runs the check. It reduces any error to one short line, because the text is shown in tables and sent to other
+// nodes.
 func (o *ownChecks) call(ctx context.Context, t Target) (err error) {
 	defer func() {
 		if v := recover(); v != nil {

@@ -13,14 +13,16 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Backends per call of Recheck: one success confirms a pool, but a lost one needs all failures.
+// How many backends Recheck probes. One success shows that a pool is reachable, so a few suffice. Confirming that a
+// pool is lost needs all of them to fail.
 const maxRechecks, maxLostRechecks = 3, 32
 
-// Recheck tests a lost pool with about lostProbes probes, which begin extraEvery apart. If a pool or a link drops 60 % of
-// the SYNs, three probes in a row often fail, but 24 do so only once in 200 000 times.
+// Recheck tests a lost pool with about lostProbes probes, started extraEvery apart. If a pool or a link drops 60 % of
+// the SYNs, three probes in a row often fail, but 24 all fail only once in 200 000 times.
 const lostProbes, extraEvery = 24, 10 * time.Millisecond
 
-// Ignore replaces the backends that LostPools, LastSuccess and Recheck disregard, because they get no requests. It keeps the map.
+// Ignore sets the backends that LostPools, LastSuccess and Recheck disregard because they get no requests. The Monitor
+// keeps the map.
 func (m *Monitor) Ignore(backends map[lb.BackendID]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -35,8 +37,9 @@ func (m *Monitor) counted(pool string) []*target {
 	return slices.DeleteFunc(slices.Clone(m.byPool[pool]), func(t *target) bool { return m.ignored[t.ID] })
 }
 
-// LostPools returns the pools whose backends are all down and were unreachable in their last probes, each with the start of the oldest
-// of these probes. Without a probe of this process, that is the time of the last change.
+// LostPools returns the pools whose backends are all down and were unreachable in their last probes. It maps each pool
+// to the start time of the oldest of those probes. If this process has not probed a backend yet, the time of its last
+// health change is used instead.
 func (m *Monitor) LostPools() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -63,8 +66,9 @@ func allFail(targets []*target) bool {
 	return !slices.ContainsFunc(targets, func(t *target) bool { return !t.isLost() })
 }
 
-// isLost reports whether a fault of this node may explain why the backend is down. Any reply shows that the network works, even
-// a 503: an overloaded backend rejects the checks of all nodes at random, so a peer's success would prove nothing.
+// isLost reports whether the backend is down in a way that a fault on this node could explain. Any reply, even a 503,
+// shows that the network works. An overloaded backend rejects checks from all nodes at random, so a peer's success
+// would prove nothing about this node.
 func (t *target) isLost() bool {
 	recent := t.results[:min(len(t.results), max(t.Check.Fall, 1))]
 	return t.state.health == lb.Down && !slices.ContainsFunc(recent, hasReached)
@@ -72,8 +76,8 @@ func (t *target) isLost() bool {
 
 func hasReached(r api.CheckResult) bool { return r.OK || r.Reached }
 
-// LastSuccess returns the start of the newest probe of this node that a backend of a pool has passed. It ignores backends
-// that are down, or that any recent probe has failed to reach, and is zero without others.
+// LastSuccess returns the start time of this node's latest successful probe in a pool. It ignores backends that are
+// down, or that any recent probe failed to reach. It returns the zero time if no backend is left.
 func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -86,7 +90,8 @@ func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	return newest
 }
 
-// Recheck probes a few backends of a pool at once, among those that this node finds up, unless the pool is lost.
+// Recheck immediately probes a few of a pool's backends. It chooses among those that this node finds up or, if the pool
+// is lost, among all that it probes.
 func (m *Monitor) Recheck(pool string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -106,8 +111,8 @@ func (m *Monitor) Recheck(pool string) {
 	}
 }
 
-// startExtraProbes starts probes that do not count for the health of the backend. The returned function waits for them,
-// and reports whether one has reached it.
+// startExtraProbes starts probes that do not count towards the backend's health. The returned function waits for them,
+// and reports whether any reached the backend.
 func (m *Monitor) startExtraProbes(ctx context.Context, t Target, count int) (anyReached func() bool) {
 	var probes sync.WaitGroup
 	var reached atomic.Bool
@@ -133,7 +138,8 @@ func cameFromBackend(err error, refusal api.Refusal) bool {
 	return errors.As(err, new(connectedError)) || refusal != 0 && refusal != api.NotProbed
 }
 
-// passes reports whether the last probe has reached the backend. A path that needs no probe is up, but proves nothing.
+// passes reports whether the backend is up and this node's last probe really reached it. A path that needs no probe
+// counts as up, but proves nothing about the network.
 func (t *target) passes() bool {
 	if !t.probing || t.state.health != lb.Up || len(t.results) == 0 {
 		return false
@@ -141,8 +147,9 @@ func (t *target) passes() bool {
 	return t.results[0].OK && (!t.isPath() || t.results[0].Detail == t.Path.Replied())
 }
 
-// cutOffPools returns the pools that this node may be unable to reach: all targets that are assigned to it are down, and peers
-// find one of them up. The results of peers say nothing about the network of this node, so it probes the whole pool.
+// cutOffPools returns the pools that this node may be unable to reach. In such a pool, all targets assigned to this
+// node are down, while peers find at least one of them up. Peers' results say nothing about this node's network, so it
+// then probes the whole pool itself.
 func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	disputed, reached := map[string]bool{}, map[string]bool{}
 	for t := range targets {

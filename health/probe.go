@@ -25,7 +25,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// maxBody is the part of a response's body that a probe reads, in bytes.
+// maxBody is the most bytes of a response body that a probe reads.
 const maxBody = 64 << 10
 
 // prober sends probes.
@@ -84,7 +84,7 @@ func probeConnection(ctx context.Context, conn net.Conn, t Target) (detail strin
 	return "connected", nil
 }
 
-// address returns the address that a probe connects to, in the form of a backend's.
+// address returns the address that a probe connects to, in the same format as a backend address.
 func (t Target) address() string {
 	c := t.Check
 	if c.Port != 0 && c.Address.IsValid() {
@@ -103,8 +103,8 @@ func (t Target) address() string {
 	return net.JoinHostPort(host, port)
 }
 
-// atCheckPort removes the transport of the pool from a target that is checked at another port. That port belongs to
-// another server, such as the HTTP API beside a database.
+// atCheckPort drops the pool's transport settings, such as TLS and the PROXY header, if the check uses a different
+// port. That port belongs to another server, such as an HTTP API beside a database.
 func (t Target) atCheckPort() Target {
 	if t.Check.Port == 0 || strings.HasSuffix(t.ID.Address, ":"+strconv.Itoa(t.Check.Port)) {
 		return t
@@ -199,10 +199,10 @@ func (t Target) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) 
 	return secure, nil
 }
 
-// proxyHeader returns the PROXY header of a probe. It has the addresses of the connection, like that of a client,
+// proxyHeader returns a probe's PROXY header. It carries the connection's real addresses, as it would for a client,
 // because some servers reject the forms without addresses (UNKNOWN and LOCAL).
 func (t Target) proxyHeader(conn net.Conn) []byte {
-	from, _ := conn.LocalAddr().(*net.TCPAddr) // nil for a Unix socket, which gives these forms
+	from, _ := conn.LocalAddr().(*net.TCPAddr) // nil for a Unix socket, which then gets a form without addresses
 	to, _ := conn.RemoteAddr().(*net.TCPAddr)
 	if t.ProxyV1 {
 		return proxyproto.AppendV1(nil, from.AddrPort(), to.AddrPort())
@@ -235,9 +235,9 @@ func (t Target) tlsConfig() *tls.Config {
 	return config
 }
 
-// protocols returns the application protocols (ALPN) that a probe offers: that of the pool's
-// requests, or none if the pool may carry another protocol. A server that does not support any
-// offered protocol rejects the handshake (RFC 7301, section 3.2).
+// protocols returns the application protocols (ALPN) that a probe offers. It offers the protocol of the pool's
+// requests, or nothing if the pool may carry some other protocol. A wrong offer would fail the check, because a server
+// that supports none of the offered protocols rejects the handshake (RFC 7301, section 3.2).
 func (t Target) protocols() []string {
 	switch {
 	case t.Check.IsDatabase():
@@ -288,7 +288,8 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	return fmt.Sprintf("status %d", res.status), nil
 }
 
-// host returns the Host of a request: that of the check, or the name or address that it connects to.
+// host returns the Host header of a probe. It is the check's host if one is set, and otherwise the name or address that
+// the probe connects to.
 func (t Target) host() string {
 	if t.Check.Host == "" && strings.HasPrefix(t.address(), "unix:") {
 		return "localhost"
@@ -299,7 +300,7 @@ func (t Target) host() string {
 	return cmp.Or(t.Check.Host, t.address())
 }
 
-// fields returns the headers of a request. Those of the check replace the defaults of the same name.
+// fields returns a probe's request headers. The check's headers replace defaults with the same name.
 func (t Target) fields(defaults ...h2.Field) []h2.Field {
 	var own []h2.Field
 	for _, name := range slices.Sorted(maps.Keys(t.Check.Headers)) {

@@ -32,10 +32,9 @@ func (m *Monitor) Save() []byte {
 	return append(bytes.TrimSuffix(text, []byte(",")), '}')
 }
 
-// Restore reads the result of Save. The targets of the first Update then begin with their
-// saved health. So after a restart no request is sent to a backend that was known to be
-// down. A target with ByRole begins as up or busy only if the results are recent, because a failover
-// may have happened while no monitor ran. Restore fails if text is not valid.
+// Restore loads the output of Save, and fails if text is not valid. The targets of the first Update then start with
+// their saved health, so after a restart no request goes to a backend that was known to be down. A target with ByRole
+// starts as up or busy only if recent is true, because a failover may have happened while no monitor ran.
 func (m *Monitor) Restore(text []byte, recent bool) error {
 	saved := map[string]lb.Health{}
 	if err := json.Unmarshal(text, &saved); err != nil {

@@ -18,17 +18,15 @@ import (
 
 // The nodes of a cluster share their results by gossip.
 //
-// With up to 5 nodes, each node probes every backend and uses its own results. With more
-// nodes, each backend has 3 probers, which rendezvous hashing selects. They use their own
-// results. The other nodes use the result of the majority; in a tie the backend is up. If a
-// node has no result from any live prober, it probes the backend itself. So it does
-// for a pool that it may be cut off from (pools.go).
+// With up to 5 nodes, each node probes every backend and uses its own results. With more nodes, rendezvous hashing
+// selects 3 probers for each backend. The probers use their own results. The other nodes follow the majority of the
+// probers, and a tie counts as up. A node also probes a backend itself if it has no result from any live prober, or if
+// it may be cut off from the pool (pools.go).
 //
-// A node publishes a summary with a digest of each pool, and lists of the backends that are
-// down or busy. Two nodes compute the same digest if they probe the same backends with the same
-// checks. Then every backend of the pool that the peer does not list is up. With more than 5
-// nodes, the peer must also have the same list of nodes, because that selects the probers, or have been
-// a prober by the previous list.
+// A node publishes a summary with a digest of each pool, and lists of the backends that are down or busy. Two nodes
+// compute the same digest if they have the same backends with the same checks. If the digests match, every backend in
+// the pool that the peer does not list is up. With more than 5 nodes, a peer's result counts only if it has the same
+// list of nodes, because that list selects the probers, or if it was a prober under the previous list.
 const (
 	allProbeLimit     = 5 // nodes
 	probersPerBackend = 3
@@ -38,15 +36,15 @@ const (
 
 var summaryTopic = gossip.Topic[summary]{Spec: gossip.Health}
 
-// downTopic has the sorted hashes of the targets that are down or busy. The hash of a target selects its list.
-// A busy target has a second entry there, its busyHash.
+// downTopic returns the topic for one list of down or busy targets, given as sorted hashes. A target's hash selects its
+// list. A busy target has a second entry in the same list, its busyHash.
 func downTopic(list int) gossip.Topic[gossip.Hashes] {
 	return gossip.Topic[gossip.Hashes]{Spec: gossip.HealthDown[list]}
 }
 
 func (t *target) busyHash() uint64 { return ^t.hash }
 
-// summary is the record with the pools whose results a node publishes.
+// summary is the gossip record that lists the pools for which a node publishes results.
 type summary struct {
 	Nodes uint64        `json:"nodes"` // hash of the list of nodes
 	Pools gossip.Hashes `json:"pools"` // digests, sorted
@@ -74,11 +72,11 @@ type nodeResults struct {
 // peerResults counts the results of other probers of a target.
 type peerResults struct {
 	up, down int
-	busy     int // among down
+	busy     int // how many of the down results are busy
 }
 
-// Share applies the results of the other nodes, and publishes those of this one, whose name is self. A node
-// of a cluster calls it regularly. The error is that of the transport.
+// Share applies the other nodes' results and publishes this node's. self is this node's name. A node in a cluster calls
+// it regularly. Any error comes from the transport.
 func (m *Monitor) Share(self string, cluster gossip.Transport) (err error) {
 	own := m.mergeResults(self, cluster)
 	for i, hashes := range own.down {
@@ -91,7 +89,7 @@ func (m *Monitor) Share(self string, cluster gossip.Transport) (err error) {
 	return errors.Join(err, summaryTopic.Publish(cluster, own.summary))
 }
 
-// mergeResults applies the results of the live peers, and returns those of this node.
+// mergeResults applies the live peers' results, and returns this node's own.
 func (m *Monitor) mergeResults(self string, cluster gossip.Transport) nodeResults {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -154,7 +152,7 @@ func mix(x uint64) uint64 {
 	return x ^ x>>33
 }
 
-// assignProbers selects the nodes that probe each target. It needs all targets of their pools.
+// assignProbers selects the nodes that probe each target. targets must contain whole pools.
 func (m *Monitor) assignProbers(targets iter.Seq[*target]) {
 	s := &m.sharing
 	sums := map[string]uint64{}
@@ -196,8 +194,8 @@ func rendezvous(nodes []string, target uint64) []string {
 	return names
 }
 
-// applyPeerResults counts the results of the peers for each target. It starts or stops to
-// probe targets, and sets the health of those that only peers probe.
+// applyPeerResults counts the peers' results for each target. It starts or stops probing targets as needed, and sets
+// the health of the targets that only peers probe.
 func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 	s := &m.sharing
 	for t := range targets {
@@ -278,9 +276,9 @@ func (m *Monitor) startProbing(t *target) {
 	m.push(t)
 }
 
-// ownResults returns the values that this node publishes. For a peer,
-// a backend of a published pool is up unless it is in a list. So the summary omits a pool
-// while one of its backends has no result, and all pools while a list exceeds maxHashes.
+// ownResults returns the values that this node publishes. Peers assume that every backend in a published pool is up
+// unless it is listed as down. So the summary omits a pool while any of its backends has no result yet, and omits all
+// pools while a list exceeds maxHashes.
 func (m *Monitor) ownResults() nodeResults {
 	s := &m.sharing
 	unknown := map[string]bool{} // by pool

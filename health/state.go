@@ -16,9 +16,9 @@ type state struct {
 	downs  int  // failures in a row that load does not explain
 }
 
-// after returns the state after a probe that has found the backend up, busy or down. After fall failures in a row, a
-// backend is down if all of them have found it down, and otherwise busy. Only rise successes end the state down. One
-// success is enough for an unknown backend, which has no failure to disprove.
+// after returns the new state after a probe has found the backend up, busy or down. After `fall` consecutive failures,
+// the backend is down if every one of them found it down, and busy otherwise. A down backend recovers only after `rise`
+// successes. An unknown backend needs just one success, because there is no failure to disprove.
 func (s state) after(found lb.Health, rise, fall int) state {
 	if ok := found == lb.Up; ok != s.ok {
 		s.ok, s.streak = ok, 0
@@ -43,7 +43,8 @@ func (s state) isContradicted() bool {
 	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
 }
 
-// frozenAfter is how long a backend may stay silent while others take its traffic. A queue would be empty by then.
+// frozenAfter is how long a busy backend may stay silent, while others take its traffic, before it counts as down. If
+// it were merely overloaded, its queue would be empty by then.
 const frozenAfter = 30 * time.Second
 
 // advance applies the result of a probe to the state of a target. The caller holds mu.
@@ -61,11 +62,11 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 	case r.OK:
 		found = lb.Up
 	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
-		found = lb.Up // the standby of balance: first passes this check as well, and would take over from a working writer
+		found = lb.Up // otherwise the standby of `balance: first`, which also passes, would replace a working writer
 	case r.Refusal == api.WrongRole, isFrozen:
 		fall = 1 // a repetition would add no certainty
 	case t.ByRole && t.state.health == lb.Unknown && !t.passedEarlier:
-		// A busy backend may get traffic, but this one has never shown its role.
+		// Count it as down. A busy backend may get traffic, but this one has never shown its role.
 	case r.Refusal == api.Full, r.Refusal == api.Silent, r.Refusal == api.Backlogged:
 		found = lb.Busy
 	}

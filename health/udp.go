@@ -19,7 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// maxReply is the part of a datagram that a probe reads, in bytes.
+// maxReply is the most bytes of a datagram that a probe reads.
 const maxReply = 1200
 
 // probeUDP sends the datagram of a udp or dns check, and judges the first reply.
@@ -57,7 +57,7 @@ func (p prober) probeUDP(ctx context.Context, t Target) (detail string, err erro
 	return detail + via, nil
 }
 
-// errNoReply means down, not busy: no handshake has shown that a server is there.
+// errNoReply makes a backend down rather than busy, because UDP has no handshake to show that a server is there.
 var errNoReply = errors.New("no reply")
 
 type closedPortError struct{}
@@ -65,7 +65,8 @@ type closedPortError struct{}
 func (closedPortError) Error() string { return "port unreachable" }
 func (closedPortError) Unwrap() error { return syscall.ECONNREFUSED }
 
-// dialUDP returns the path of a service to the backend, or else a socket. via describes the path, for the end of a result.
+// dialUDP opens a flow along a service's path to the backend if there is one, and a plain socket otherwise. via
+// describes the path, and is appended to the result text.
 func (p prober) dialUDP(ctx context.Context, t Target) (conn io.ReadWriteCloser, via string, err error) {
 	if to, err := netip.ParseAddrPort(t.address()); err == nil && p.dialPath != nil && !t.Check.Address.IsValid() {
 		if conn, via, err := p.dialPath(ctx, t.ID.Pool, to); conn != nil || err != nil {
@@ -104,7 +105,7 @@ func probeDatagram(exchange func([]byte) ([]byte, error), t Target) (detail stri
 	return "received what the check expects", nil
 }
 
-// probeDNS requests the IPv4 addresses of a name, with recursion. The name must exist, but needs no such address.
+// probeDNS sends a recursive query for a name's A records. The name must exist, but need not have such a record.
 func probeDNS(exchange func([]byte) ([]byte, error), name string) (detail string, err error) {
 	question := dnsmessage.Question{Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET}
 	if question.Name, err = dnsmessage.NewName(strings.TrimSuffix(name, ".") + "."); err != nil {
@@ -136,7 +137,7 @@ var responseCodes = map[dnsmessage.RCode]string{
 	dnsmessage.RCodeServerFailure: "SERVFAIL", dnsmessage.RCodeNameError: "NXDOMAIN", dnsmessage.RCodeRefused: "REFUSED",
 }
 
-// icmpPause is the time after "port unreachable" in which its absence proves nothing. Linux sends one such
+// icmpPause is how long after a "port unreachable" the absence of another one proves nothing. Linux sends only one such
 // message per second to an address, for all ports together.
 const icmpPause = 5 * time.Second
 

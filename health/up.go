@@ -19,7 +19,7 @@ func (m *Monitor) Up(pool string) (up []lb.BackendID) {
 	return up
 }
 
-// upSets has the addresses of the backends that are up, by pool.
+// upSets maps each pool to the addresses of its backends that are up.
 type upSets = map[string]workerstate.AddressSet
 
 // Results returns the targets that are down or busy, and the backends that are up. The caller owns both maps. It visits only the pools that

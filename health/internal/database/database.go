@@ -19,7 +19,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// StartTLS performs the TLS handshake on the connection of a check. Nil: the check does not use TLS.
+// StartTLS performs the TLS handshake on a check's connection. It is nil if the check does not use TLS.
 type StartTLS func() (net.Conn, error)
 
 // ErrRole reports a server that works, but has another role than the check requires.
@@ -37,7 +37,7 @@ const maxInput = 64 << 10
 type session struct {
 	conn      net.Conn
 	in        *bufio.Reader
-	malformed error // for input that is not the protocol
+	malformed error // returned for input that violates the protocol
 }
 
 func newSession(conn net.Conn, protocol string) session {
@@ -60,7 +60,7 @@ func (s *session) write(p []byte) error {
 	return err
 }
 
-// read returns the next n bytes. The server has chosen n.
+// read returns the next n bytes. It checks n, because the value comes from the server.
 func (s *session) read(n int) ([]byte, error) {
 	if n < 0 || n > maxInput {
 		return nil, s.malformed

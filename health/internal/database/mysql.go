@@ -20,8 +20,8 @@ import (
 
 // MySQL checks a server of MySQL or MariaDB.
 //
-// These servers block a host after max_connect_errors incomplete handshakes. So the check completes the handshake
-// even if it cannot succeed: a rejected password does not count.
+// These servers block a host after max_connect_errors incomplete handshakes. So the check completes the handshake even
+// when it cannot succeed, because a rejected password does not count towards that limit.
 func MySQL(conn net.Conn, c *config.MySQLCheck, startTLS StartTLS) (detail string, err error) {
 	m := mysql{session: newSession(conn, "MySQL")}
 	if err := m.signIn(c, startTLS); err != nil {
@@ -33,7 +33,7 @@ func MySQL(conn net.Conn, c *config.MySQLCheck, startTLS StartTLS) (detail strin
 
 type mysql struct {
 	session
-	sequence  byte // of the next packet
+	sequence  byte // sequence number of the next packet
 	encrypted bool
 }
 
@@ -125,7 +125,7 @@ var errPlugin = errors.New("the user needs a plugin other than " + nativePasswor
 
 // authenticate responds to the server until it accepts or rejects the user.
 func (m *mysql) authenticate(user, password string, ch challenge) error {
-	const cached, notCached, requestKey = "\x01\x03", "\x01\x04", 2 // of caching_sha2_password
+	const cached, notCached, requestKey = "\x01\x03", "\x01\x04", 2 // messages of caching_sha2_password
 	proof := ch.proof(password)
 	err := m.send(fmt.Appendf(m.responseHead(), "%s\x00%c%s%s\x00", user, len(proof), proof, ch.plugin))
 	for err == nil {

@@ -21,8 +21,8 @@ import (
 
 // Postgres checks a server of PostgreSQL, in version 3.0 of its protocol.
 //
-// A server that starts, stops or is full sends an error before it requests a password. So a check without a password
-// and without a role passes at that request.
+// A server that is starting, stopping or full sends an error before it asks for a password. So a check that has neither
+// a password nor a role passes as soon as the server asks for one.
 func Postgres(conn net.Conn, c *config.PostgresCheck, startTLS StartTLS) (detail string, err error) {
 	p := postgres{newSession(conn, "PostgreSQL")}
 	if startTLS != nil {
@@ -206,7 +206,7 @@ func (p *postgres) terminate() {
 	_ = p.send("X", "") // the check has its result
 }
 
-// send writes a message. Those before the authentication have no kind.
+// send writes a message. The startup messages before authentication have an empty kind.
 func (p *postgres) send(kind, body string) error {
 	return p.write(append(binary.BigEndian.AppendUint32([]byte(kind), uint32(4+len(body))), body...))
 }
