@@ -7,27 +7,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A Card has the settings of a network card for which its driver may reject native XDP. Drivers
-// return only an error number, and some log nothing.
+// A Card holds the settings of a network card that can make its driver reject native XDP. They are needed to explain a
+// rejection, because drivers return only an error number, and some log nothing.
 type Card struct {
 	Name, Driver          string
 	MTU                   int
-	LRO, HardwareGRO      bool // they are on
+	LRO, HardwareGRO      bool // whether these offloads are on
 	FixedGRO              bool // HardwareGRO cannot be turned off
-	Channels, MaxChannels int  // combined ones
+	Channels, MaxChannels int  // numbers of combined channels
 }
 
 // An Obstacle is a setting that prevents native XDP.
 type Obstacle struct{ Cause, Fix string }
 
-// limits are the conditions of a driver for native XDP.
+// limits are a driver's requirements for native XDP.
 type limits struct {
-	mtu          int  // with pages of 4 KiB; 0: it accepts frames in several buffers
+	mtu          int  // largest MTU with 4 KiB pages; 0 if the driver accepts multi-buffer frames
 	noMerging    bool // LRO and hardware GRO must be off
 	halfChannels bool // it needs a second transmit queue for each channel
 }
 
-// drivers has the limits in Linux 6.12. See docs/reference/platforms.md.
+// drivers lists each driver's limits as of Linux 6.12. See docs/reference/platforms.md.
 var drivers = map[string]limits{
 	"bnxt_en":    {},
 	"ena":        {mtu: 3498, halfChannels: true},
@@ -46,7 +46,7 @@ const FixedGROFix = "turn it off in the hypervisor (qemu: ctrl_guest_offloads=on
 // ReadCard returns the settings of an interface. Those that the driver does not report are zero.
 func ReadCard(name string, mtu int) Card {
 	c := Card{Name: name, MTU: mtu}
-	const driverInfoSize, channelsSize = 196, 36 // of struct ethtool_drvinfo and struct ethtool_channels
+	const driverInfoSize, channelsSize = 196, 36 // sizes of struct ethtool_drvinfo and struct ethtool_channels
 	if info, err := ethtool(name, driverInfoSize, unix.ETHTOOL_GDRVINFO); err == nil {
 		c.Driver = unix.ByteSliceToString(info[4:][:nameSize])
 	}

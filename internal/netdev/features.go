@@ -14,8 +14,8 @@ const (
 	nameSize     = 32 // ETH_GSTRING_LEN
 )
 
-// Feature reports whether an offload of an interface is on. It has its name in the kernel, such as
-// rx-gro. The interface is in the network namespace of the calling thread.
+// Feature reports whether an offload is enabled on an interface. name is the kernel's name for it, such as rx-gro. The
+// interface must be in the calling thread's network namespace.
 func Feature(iface, name string) (on bool, err error) {
 	on, _, err = readFeature(iface, name)
 	return on, err
@@ -30,14 +30,14 @@ func readFeature(iface, name string) (on, changeable bool, err error) {
 	if err != nil {
 		return false, false, err
 	}
-	const available, active = 0, 2 // of the words available, requested, active and never_changed
+	const available, active = 0, 2 // indexes among the words available, requested, active and never_changed
 	isSet := func(word int) bool {
 		return binary.NativeEndian.Uint32(reply[8+16*(bit/32)+4*word:])>>(bit%32)&1 != 0
 	}
 	return isSet(active), isSet(available), nil
 }
 
-// SetFeature requests a state of an offload. A driver may ignore that without an error.
+// SetFeature asks the driver to turn an offload on or off. The driver may ignore the request without an error.
 func SetFeature(iface, name string, on bool) error {
 	bit, blocks, err := findFeature(iface, name)
 	if err != nil {
@@ -71,7 +71,7 @@ func findFeature(iface, name string) (bit, blocks int, err error) {
 	return 0, 0, fmt.Errorf("the kernel has no feature %s", name)
 }
 
-// ethtool sends a request of 32-bit words, with room for so many bytes behind it, and returns both.
+// ethtool sends a request made of 32-bit words, followed by room bytes for the reply. It returns the whole buffer.
 func ethtool(iface string, room int, request ...uint32) ([]byte, error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -15,9 +15,9 @@ type Changes uint32
 
 // The changes that a Monitor can report.
 const (
-	// Interfaces: their state, offloads, XDP programs and addresses.
+	// Interfaces covers the state, offloads, XDP programs and addresses of interfaces.
 	Interfaces Changes = unix.RTMGRP_LINK | unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV6_IFADDR
-	// Routing: routes, traffic control, and the few sysctls that cause events, such as rp_filter.
+	// Routing covers routes, traffic control, and the few sysctls that cause events, such as rp_filter.
 	Routing Changes = unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE | unix.RTMGRP_TC | 1<<(unix.RTNLGRP_IPV4_NETCONF-1)
 )
 
@@ -48,7 +48,8 @@ func Watch(changes Changes) (*Monitor, error) {
 	return m, nil
 }
 
-// Changed has a token after a change; several changes may share one. A nil Monitor has none.
+// Changed returns a channel that is signalled after a change. Several changes may result in one signal. For a nil
+// Monitor, the channel is nil.
 func (m *Monitor) Changed() <-chan struct{} {
 	if m == nil {
 		return nil
@@ -67,7 +68,7 @@ func (m *Monitor) receive() {
 		}
 		select {
 		case m.changed <- struct{}{}:
-		default: // a token is already there
+		default: // a signal is already pending
 		}
 	}
 }

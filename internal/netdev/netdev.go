@@ -18,14 +18,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Host has the interfaces of a network namespace.
+// Host is a snapshot of the interfaces in a network namespace.
 type Host struct {
 	Links     []netlink.Link
 	addresses map[int][]netip.Prefix // by index of the interface
 	byIndex   map[int]netlink.Link
 }
 
-// readAttempts limits the repetitions of a list that a concurrent change has interrupted.
+// readAttempts limits how often a netlink dump is retried after a concurrent change interrupts it.
 const readAttempts = 10
 
 // Read lists the interfaces and their addresses.
@@ -95,7 +95,7 @@ func (h *Host) Holder(address netip.Addr) netlink.Link {
 	return nil
 }
 
-// Network returns the network of an interface that contains an address, and whether there is one.
+// Network returns the subnet of l that contains address, and whether there is one.
 func (h *Host) Network(l netlink.Link, address netip.Addr) (netip.Prefix, bool) {
 	for _, p := range h.Addresses(l) {
 		if !p.IsSingleIP() && p.Contains(address) {
@@ -127,8 +127,8 @@ func (h *Host) Master(l netlink.Link) netlink.Link {
 	return nil
 }
 
-// Top returns the interface at which the kernel routes the packets of a port: its bond or bridge.
-// Any other interface is its own top.
+// Top returns the interface on which the kernel routes l's packets. That is the bond or bridge if l is a port, and l
+// itself otherwise.
 func (h *Host) Top(l netlink.Link) netlink.Link {
 	if m := h.Master(l); m != nil {
 		return h.Top(m)
@@ -181,7 +181,8 @@ func (h *Host) Children(l netlink.Link) (children []netlink.Link) {
 // IsEthernet reports whether the packets of an interface have an Ethernet header.
 func IsEthernet(l netlink.Link) bool { return l.Attrs().EncapType == "ether" }
 
-// HasCarrier reports whether an interface is up and has a link. The kernel delays the operational state by up to a second.
+// HasCarrier reports whether an interface is up and has a link. It reads the flags, because the kernel updates the
+// operational state up to a second late.
 func HasCarrier(l netlink.Link) bool {
 	const up = unix.IFF_UP | unix.IFF_LOWER_UP
 	return l.Attrs().RawFlags&up == up

@@ -11,11 +11,11 @@ import (
 // Constants of <linux/ethtool.h>.
 const (
 	hashPorts  = 1<<6 | 1<<7 // RXH_L4_B_0_1, RXH_L4_B_2_3
-	rxnfcSize  = 192         // of struct ethtool_rxnfc
+	rxnfcSize  = 192         // size of struct ethtool_rxnfc
 	rxnfcValue = 8           // offset of its member data
 )
 
-// udpFlows has the flow types of UDP, by their names in ethtool(8).
+// udpFlows maps the names of the UDP flow types in ethtool(8) to their numbers.
 var udpFlows = map[string]uint32{"udp4": unix.UDP_V4_FLOW, "udp6": unix.UDP_V6_FLOW}
 
 // ReceiveQueues returns the number of receive queues that a card uses, or 0 if its driver does not report it.

@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// CodeClasses are the values of the label code_class. The first one is for requests without a response, and
-// for TCP connections that have failed. Other TCP connections have the last one.
+// CodeClasses are the values of the label code_class. "none" is for requests without a response and for failed TCP
+// connections. All other TCP connections count as "other".
 var CodeClasses = [...]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx", "other"}
 
-// Bounds on the names of a Breakdown. A worker has more than the node, so that the node finds its names in all workers.
+// Limits on the names in a Breakdown. A worker may keep more names than the node, so that every name the node keeps is
+// present in all workers.
 const (
 	MaxNodeSeries   = 200
 	MaxWorkerSeries = 512
@@ -22,15 +23,16 @@ const seriesIdle = 10 * time.Minute
 
 // Breakdown counts requests by route or by host, in a bounded number of series. It is immutable.
 type Breakdown struct {
-	Total  uint64   `json:"total"`  // requests, with those of removed series
+	Total  uint64   `json:"total"`  // all requests, including those of removed series
 	Series []Series `json:"series"` // sorted by name
 }
 
 // Series counts the requests of one route or host.
 type Series struct {
-	Name    string                        `json:"name"`
-	Began   uint64                        `json:"began"` // Total at its creation; it tells a series from a removed one with the same name
-	Used    int64                         `json:"used"`  // Unix time at which it last grew
+	Name string `json:"name"`
+	// Total when it was created; distinguishes it from a removed series of the same name.
+	Began   uint64                        `json:"began"`
+	Used    int64                         `json:"used"` // Unix time at which it last grew
 	Classes [len(CodeClasses)]uint64      `json:"classes"`
 	Buckets [len(TimingBounds) + 1]uint64 `json:"buckets"` // as in a Timing
 	Seconds float64                       `json:"seconds"`
@@ -70,7 +72,7 @@ func (b Breakdown) find(name string) (int, bool) {
 	return slices.BinarySearchFunc(b.Series, name, func(s Series, name string) int { return cmp.Compare(s.Name, name) })
 }
 
-// Since returns the counts that b has and an earlier state of it has not.
+// Since returns the counts that were added to b after the earlier state then.
 func (b Breakdown) Since(then Breakdown) (more []Series) {
 	for _, s := range b.Series {
 		if i, ok := then.find(s.Name); ok && then.Series[i].Began == s.Began {
@@ -83,8 +85,9 @@ func (b Breakdown) Since(then Breakdown) (more []Series) {
 	return more
 }
 
-// Plus returns b with more counts, in at most limit series besides Other. It reorders more. New names get the free
-// places, the busiest first, and then those of idle series. The rest counts as Other, so no counter of a name ever falls.
+// Plus returns b with the counts in more added, keeping at most limit series besides Other. It reorders more. New
+// names, busiest first, take any free room and then replace idle series. Whatever does not fit is counted as Other, so
+// a name's counter never decreases.
 func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
 	if len(more) == 0 {
 		return b
@@ -110,7 +113,7 @@ func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
 	return b
 }
 
-// makeRoom reports whether one more name fits, if necessary in the place of an idle one.
+// makeRoom reports whether one more name fits, removing an idle series if necessary.
 func (b *Breakdown) makeRoom(limit int, now time.Time) bool {
 	if _, ok := b.find(Other); ok {
 		limit++
@@ -136,7 +139,7 @@ func (b *Breakdown) add(more *Series, now time.Time) bool {
 	return ok
 }
 
-// Samples returns the series as a counter and a histogram, whose label has the name of the series.
+// Samples returns the series as a counter and a histogram, with the series name as the value of label.
 func (b Breakdown) Samples(counter, histogram, label string) (all []Sample) {
 	for _, s := range b.Series {
 		for i, n := range s.Classes {

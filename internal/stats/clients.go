@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Clients has the heaviest clients of the last two to three minutes. The counts are lower bounds.
+// Clients lists the heaviest clients of the last two to three minutes. The counts are lower bounds.
 type Clients struct {
 	Addresses []ClientLoad `json:"addresses"` // IPv4 addresses and IPv6 /64
 	Networks  []ClientLoad `json:"networks"`  // IPv4 /24 and IPv6 /48
@@ -17,11 +17,11 @@ type Clients struct {
 type ClientLoad struct {
 	Network  netip.Prefix `json:"network"`
 	Requests uint64       `json:"requests"`
-	Errors   uint64       `json:"errors"` // responses with a status from 400
-	Bytes    uint64       `json:"bytes"`  // of bodies, in both directions
+	Errors   uint64       `json:"errors"` // responses with status 400 or above
+	Bytes    uint64       `json:"bytes"`  // body bytes, in both directions
 }
 
-// ClientOrders has the value by which each ranking sorts.
+// ClientOrders maps the name of each ranking to the value that it sorts by.
 var ClientOrders = map[string]func(ClientLoad) uint64{
 	"requests": func(c ClientLoad) uint64 { return c.Requests },
 	"errors":   func(c ClientLoad) uint64 { return c.Errors },

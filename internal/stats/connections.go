@@ -15,14 +15,14 @@ const (
 	MaxConnections     = 1000
 )
 
-// ConnectionSelector selects the client connections that meet all its conditions. A zero field is no condition.
-// Route, Backend and RequestAge apply to one and the same request in progress.
+// ConnectionSelector selects the client connections that meet all its conditions. A zero field matches everything.
+// Route, Backend and RequestAge must all match the same request in progress.
 type ConnectionSelector struct {
 	Client     netip.Prefix  `json:"client,omitzero"`
 	Route      string        `json:"route,omitempty"`
-	Backend    string        `json:"backend,omitempty"`     // POOL/ADDRESS, or ADDRESS in any pool; also of a TCP connection
-	Age        time.Duration `json:"age,omitempty"`         // at least
-	RequestAge time.Duration `json:"request_age,omitempty"` // at least
+	Backend    string        `json:"backend,omitempty"`     // POOL/ADDRESS, or ADDRESS in any pool; also matches TCP connections
+	Age        time.Duration `json:"age,omitempty"`         // minimum age of the connection
+	RequestAge time.Duration `json:"request_age,omitempty"` // minimum age of the request
 }
 
 // CheckClose returns an error unless s can select connections to close.
@@ -51,7 +51,7 @@ func ParseClient(text string) (netip.Prefix, error) {
 // ConnectionQuery lists or closes connections.
 type ConnectionQuery struct {
 	ConnectionSelector
-	Limit int  `json:"limit"` // of the list, up to MaxConnections
+	Limit int  `json:"limit"` // most entries to list, up to MaxConnections
 	Close bool `json:"close,omitempty"`
 }
 
@@ -59,7 +59,7 @@ type ConnectionQuery struct {
 type Connections struct {
 	Matched    int          `json:"matched"`
 	Limit      int          `json:"limit"`
-	List       []Connection `json:"list"`                 // the first Limit ones: by the age of their request, then by their own
+	List       []Connection `json:"list"`                 // up to Limit, sorted by request age, then by connection age
 	Unanswered []string     `json:"unanswered,omitempty"` // workers whose connections are missing
 }
 
@@ -75,14 +75,14 @@ func (c *Connections) Add(more Connections) {
 
 // Connection is an open connection of a client.
 type Connection struct {
-	Node     string         `json:"node,omitempty"` // only in the list of a cluster
+	Node     string         `json:"node,omitempty"` // set only in a cluster-wide list
 	Worker   string         `json:"worker"`
 	Client   netip.AddrPort `json:"client"`
 	Listener string         `json:"listener"`
 	Protocol string         `json:"protocol"` // http/1, http/2, http/3, tcp; "" before one of them begins
 	Age      time.Duration  `json:"age"`
-	State    string         `json:"state"`             // of Request, if there is one: the event that it waits for
-	Backend  string         `json:"backend,omitempty"` // POOL/ADDRESS, of Request or of a TCP connection
+	State    string         `json:"state"`             // the event that Request is waiting for, if there is a request
+	Backend  string         `json:"backend,omitempty"` // POOL/ADDRESS that serves Request or the TCP connection
 	Requests int            `json:"requests"`          // in progress
 	Request  *OpenRequest   `json:"request,omitempty"` // the oldest one that the selector matches
 }
@@ -98,7 +98,7 @@ func (c Connection) requestAge() time.Duration {
 type OpenRequest struct {
 	Age    time.Duration `json:"age"`
 	Route  string        `json:"route,omitempty"`
-	Method string        `json:"method,omitempty"` // "" while a filter may change the request, as are host and path
+	Method string        `json:"method,omitempty"` // Method, Host and Path are "" while a filter may change the request
 	Host   string        `json:"host,omitempty"`
 	Path   string        `json:"path,omitempty"` // without the query
 }

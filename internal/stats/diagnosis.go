@@ -9,7 +9,7 @@ import (
 // CertificateRequest is the request of a client for a domain that has no certificate.
 type CertificateRequest struct {
 	Domain  string     `json:"domain"`
-	Network netip.Addr `json:"network"` // of the client, whose share of the queues it uses
+	Network netip.Addr `json:"network"` // the client's network, whose share of the queues the request uses
 }
 
 // Excerpt is a part of a message as a client sent it. Its text form is quoted like a string
@@ -30,7 +30,7 @@ func (e *Excerpt) UnmarshalText(b []byte) error {
 
 // Crash describes a worker that ended unexpectedly.
 type Crash struct {
-	Node    string    `json:"node,omitempty"` // only in the list of a cluster
+	Node    string    `json:"node,omitempty"` // set only in a cluster-wide list
 	Time    time.Time `json:"time"`
 	Worker  string    `json:"worker"` // Worker.Name
 	PID     int       `json:"pid"`
@@ -45,7 +45,7 @@ type Crash struct {
 type Recording struct {
 	Begun    uint64            `json:"begun"` // requests since the worker started
 	Ended    uint64            `json:"ended"`
-	Failed   uint64            `json:"failed"`   // of these, 5xx responses and requests without a response
+	Failed   uint64            `json:"failed"`   // ended with a 5xx or without a response
 	Requests []RecordedRequest `json:"requests"` // the last ones of each thread, newest first
 }
 
@@ -58,6 +58,6 @@ type RecordedRequest struct {
 	Route    string        `json:"route"`
 	Path     string        `json:"path"` // without the query
 	UnderWay bool          `json:"under_way,omitempty"`
-	Status   int           `json:"status,omitempty"` // 0: in progress, or no response
+	Status   int           `json:"status,omitempty"` // 0 if in progress or without a response
 	Took     time.Duration `json:"took,omitempty"`
 }

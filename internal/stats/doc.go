@@ -1,5 +1,5 @@
-// Package stats carries measurements from the processes that take them to the one that shows them. Workers and the
-// fast path count, but only the supervisor serves /metrics and lbctl, so it collects these plain values from each
-// worker and adds them up: samples of metrics, loads of backends, outcomes of canaries, and the records of
-// rejected requests and crashes.
+// Package stats defines the measurements that are passed between processes. Workers and the fast path do the counting,
+// but only the supervisor serves /metrics and lbctl. So the supervisor collects these plain values from each worker and
+// adds them up. They include metric samples, backend loads, canary outcomes, and records of rejected requests and
+// crashes.
 package stats

@@ -27,11 +27,12 @@ type Cause struct {
 	Route   string    `json:"route,omitempty"` // as in Stats.Routes
 	Pool    string    `json:"pool,omitempty"`
 	Backend string    `json:"backend,omitempty"` // the one that got the last attempt
-	Status  int       `json:"status,omitempty"`  // 0: no response was sent
+	Status  int       `json:"status,omitempty"`  // 0 if no response was sent
 	GRPC    GRPCCode  `json:"grpc_status,omitempty"`
-	Reason  lb.Reason `json:"reason,omitempty"` // "": the status comes from a backend, or from the route's respond
+	Reason  lb.Reason `json:"reason,omitempty"` // "" if the status comes from a backend or the route's `respond`
 
-	// Rejected tells a rejection, such as a 404 or a 429, from an error of lbd or a backend. Any client can provoke rejections.
+	// Rejected is true for a rejection, such as a 404 or a 429, and false for an error in lbd or a backend. Any client
+	// can provoke rejections.
 	Rejected bool `json:"rejected,omitempty"`
 }
 
@@ -100,9 +101,9 @@ const (
 // FailedRequest is an entry in the list of `lbctl why`: a request, an attempt, a TCP connection or a TLS handshake that has
 // failed. It names a client and a path, so only operators may see it.
 type FailedRequest struct {
-	Node     string         `json:"node,omitempty"` // only in the list of a cluster
+	Node     string         `json:"node,omitempty"` // set only in a cluster-wide list
 	Time     time.Time      `json:"time"`           // when it last happened
-	Count    uint64         `json:"count"`          // how often this client has sent this request with this result, at least
+	Count    uint64         `json:"count"`          // lower bound on how often this client got this result for this request
 	Listener string         `json:"listener"`
 	Client   netip.AddrPort `json:"client"` // the port is 0 if a trusted proxy has named the address
 	Method   string         `json:"method,omitempty"`
@@ -138,9 +139,10 @@ func (r *FailedRequest) Type() FailureType {
 	return FailureType{r.Status, r.GRPC, r.Reason, r.Handshake}
 }
 
-// LastFailures merges the repetitions in a list, and returns at most limit entries, newest first. If it must drop some, the
-// types of failures take turns, and within a type the routes and backends, and then the clients. So yesterday's only 502
-// outlasts any number of 404s. It overwrites its argument.
+// LastFailures merges duplicate entries, and returns at most limit of them, newest first. It overwrites its argument.
+//
+// If entries must be dropped, it selects round-robin among the failure types, within a type among the routes and
+// backends, and then among the clients. For example, yesterday's only 502 is kept however many 404s have followed it.
 func LastFailures(all []FailedRequest, limit int) []FailedRequest {
 	newestFirst := func(a, b FailedRequest) int { return b.Time.Compare(a.Time) }
 	slices.SortStableFunc(all, newestFirst)

@@ -8,7 +8,7 @@ import (
 
 // Handover counts the client connections of a worker since it began to drain. The keys are short reason codes.
 type Handover struct {
-	Moved     int            `json:"moved"`               // to another worker
+	Moved     int            `json:"moved"`               // handed over to another worker
 	Pending   int            `json:"pending"`             // may still move or close soon
 	Lingering map[string]int `json:"lingering,omitempty"` // cannot move, and stay in the worker
 	Ended     map[string]int `json:"ended,omitempty"`
@@ -16,8 +16,8 @@ type Handover struct {
 
 // Reasons in Handover.Ended for connections that were open when their worker ended.
 const (
-	EndedDeadline = "deadline"    // the time of the drain was over
-	EndedEvicted  = "evicted"     // the supervisor shortened that time
+	EndedDeadline = "deadline"    // the drain deadline passed
+	EndedEvicted  = "evicted"     // the supervisor shortened the deadline
 	EndedExit     = "worker_exit" // the worker crashed or was killed
 )
 
@@ -27,7 +27,7 @@ type WorkerDrain struct {
 	PID         int       `json:"pid"`
 	Until       time.Time `json:"until"` // the worker then closes the remaining connections
 	Exited      bool      `json:"exited,omitempty"`
-	Connections *Handover `json:"connections,omitempty"` // nil: the worker has not reported them
+	Connections *Handover `json:"connections,omitempty"` // nil if the worker has not reported them
 }
 
 // Total returns the sum of the counts of all reasons.
@@ -38,7 +38,7 @@ func Total(byReason map[string]int) (n int) {
 	return n
 }
 
-// OnlyLingers reports whether connections are left, and none of them is about to move. h may be nil.
+// OnlyLingers reports whether connections remain and none of them is about to move. h may be nil.
 func (h *Handover) OnlyLingers() bool { return h != nil && h.Pending == 0 && Total(h.Lingering) > 0 }
 
 // Plus returns the sum of both, which shares no map with them.
@@ -46,12 +46,12 @@ func (h Handover) Plus(o Handover) Handover {
 	return Handover{h.Moved + o.Moved, h.Pending + o.Pending, sumByReason(h.Lingering, o.Lingering), sumByReason(h.Ended, o.Ended)}
 }
 
-// EndRest returns the counts after the open connections have ended for a reason.
+// EndRest returns the counts as they are once all open connections have ended for the given reason.
 func (h Handover) EndRest(reason string) Handover {
 	return Handover{Moved: h.Moved, Ended: sumByReason(h.Ended, map[string]int{reason: h.Pending + Total(h.Lingering)})}
 }
 
-// sumByReason omits the reasons without a connection.
+// sumByReason adds up the maps, leaving out reasons whose count is zero.
 func sumByReason(all ...map[string]int) (sum map[string]int) {
 	for _, counts := range all {
 		for reason, n := range counts {

@@ -8,10 +8,11 @@ type Offender struct {
 	Rule    string     `json:"rule"`
 }
 
-// MaxOffenders bounds those that a worker reports at once, about twice a second. It reports others after their next offence.
+// MaxOffenders limits the offenders in one report, which a worker sends about twice a second. Those that do not fit are
+// reported after their next offence.
 const MaxOffenders = 64
 
-// A BanReport has what a worker has seen for the rules of protect.ban since its last report.
+// A BanReport holds what a worker has observed for the rules of protect.ban since its last report.
 type BanReport struct {
 	Offenders []Offender      `json:"offenders,omitempty"`
 	Active    []SampledClient `json:"active,omitempty"` // at most SampleSize

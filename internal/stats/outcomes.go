@@ -18,12 +18,12 @@ func (c CanaryOutcomes) Plus(o CanaryOutcomes) CanaryOutcomes {
 	return c
 }
 
-// Outcomes counts requests to a pool: the failed ones, and the others by their latency. The
-// buckets of a Timing are too wide to compare latencies that differ by a fifth.
+// Outcomes counts the requests to a pool. Failed requests are counted in Errors, and the others in a latency histogram.
+// It does not use Timing, whose buckets are too wide to compare latencies that differ by a fifth.
 type Outcomes struct {
 	Errors uint64 `json:"errors"`
-	// Latencies[i] counts those from LatencyBound(i) to LatencyBound(i+1). The last bucket, at
-	// a minute, also has all longer ones.
+	// Latencies[i] counts the requests that took from LatencyBound(i) to LatencyBound(i+1). The last bucket, at about a
+	// minute, also includes all slower requests.
 	Latencies [16 * bucketsPerDoubling]uint64 `json:"latencies"`
 }
 

@@ -7,10 +7,11 @@ const MaxOverloads, MaxHeavyClients = 256, 8
 
 // Overload describes a pool whose requests wait, as one worker sees it.
 type Overload struct {
-	Pool       string             `json:"pool"`
-	Waiting    int                `json:"waiting,omitempty"`     // for the adaptive limit; BackendLoad.Waiting counts those at other limits
+	Pool string `json:"pool"`
+	// Requests waiting at the adaptive limit; see BackendLoad.Waiting for other limits.
+	Waiting    int                `json:"waiting,omitempty"`
 	InBackends bool               `json:"in_backends,omitempty"` // the latencies show a long queue inside the backends
-	Adaptive   bool               `json:"adaptive,omitempty"`    // the pool has that key, and no explicit limit
-	Requests   int                `json:"requests"`              // how many have come recently
+	Adaptive   bool               `json:"adaptive,omitempty"`    // the pool sets `adaptive` and has no explicit limit
+	Requests   int                `json:"requests"`              // requests that arrived recently
 	Clients    map[netip.Addr]int `json:"clients,omitempty"`     // the networks that have sent the most of them
 }

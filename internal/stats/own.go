@@ -5,16 +5,17 @@ import (
 	"strings"
 )
 
-// Bounds of the metrics that a program has registered, for each worker.
+// Limits, per worker, on the custom metrics that a program registers.
 const (
 	MaxOwnSeries = 5000 // each bucket of a histogram counts
 	maxOwnText   = 2048 // bytes in the name, help and labels of a sample
 )
 
-// IsOwn reports whether the sample is from a collector of a program.
+// IsOwn reports whether the sample is a program's custom metric, rather than one of lbd's.
 func (s *Sample) IsOwn() bool { return !strings.HasPrefix(s.Name, "lbd_") }
 
-// BoundOwn removes the samples of a program that exceed the bounds, or whose names belong to the supervisor's runtime.
+// BoundOwn removes the custom samples that exceed the limits, or whose names are reserved for the supervisor's runtime
+// metrics (go_ and process_).
 func BoundOwn(all []Sample) []Sample {
 	series := 0
 	return slices.DeleteFunc(all, func(s Sample) bool {

@@ -17,7 +17,7 @@ type Sample struct {
 	Gauge   bool     `json:"g,omitempty"`
 	Shared  bool     `json:"s,omitempty"` // all workers report the same value, so it is not added up
 	Value   float64  `json:"v,omitempty"`
-	Buckets []Bucket `json:"b,omitempty"` // a histogram: Value is the sum of all observations
+	Buckets []Bucket `json:"b,omitempty"` // set for a histogram, whose Value is the sum of all observations
 	Count   uint64   `json:"c,omitempty"` // a histogram's number of observations
 }
 
@@ -31,7 +31,7 @@ func (s *Sample) Label(name string) string {
 	return ""
 }
 
-// Other is the name for the sum of all that exceed a bound on names.
+// Other is the name under which everything is summed that exceeds a limit on the number of names.
 const Other = "(other)"
 
 // IsError reports whether a value of the label code_class counts as an error.
@@ -59,15 +59,15 @@ type BackendLoad struct {
 	Ejected     *Ejection    `json:"ejected,omitempty"`
 	Serves      bool         `json:"serves,omitempty"` // see state.Backend; only in pools that await their check
 
-	Reasons  map[lb.Reason]uint64 `json:"reasons,omitempty"`  // of the failures; immutable
-	Waiting  int                  `json:"waiting,omitempty"`  // requests in a queue that have selected it
-	Slowness int                  `json:"slowness,omitempty"` // the balancer's estimate of its latency, in multiples of the pool's; 0: alike
+	Reasons  map[lb.Reason]uint64 `json:"reasons,omitempty"`  // failures by reason; must not be modified
+	Waiting  int                  `json:"waiting,omitempty"`  // queued requests that have selected this backend
+	Slowness int                  `json:"slowness,omitempty"` // the balancer's latency estimate as a multiple of the pool's; 0 if similar
 
 	// Together with the responses in Latency, these show whether the node can reach the backend.
 	Connected   uint64 `json:"connected,omitempty"`   // connections of TCP listeners that it has accepted
 	Unconnected uint64 `json:"unconnected,omitempty"` // attempts that got no connection
 
-	// In a sum of several workers' loads.
+	// The following fields are set only in a sum over several workers.
 	Workers  int `json:"workers,omitempty"`  // workers that have the backend now
 	Ejecting int `json:"ejecting,omitempty"` // of these, workers that ejected it
 }
@@ -89,7 +89,7 @@ func (l *BackendLoad) Add(o BackendLoad) {
 	}
 }
 
-// Since returns l without the requests of an earlier state.
+// Since returns the load that was added after the earlier state then.
 func (l BackendLoad) Since(then BackendLoad) BackendLoad {
 	l.Requests, l.Failures = l.Requests-min(l.Requests, then.Requests), l.Failures-min(l.Failures, then.Failures)
 	l.Latency, l.Reasons = l.Latency.Since(then.Latency), maps.Clone(l.Reasons)
@@ -99,8 +99,8 @@ func (l BackendLoad) Since(then BackendLoad) BackendLoad {
 	return l
 }
 
-// Timing is a histogram of response times. Counts[i] has those of at most TimingBounds[i]
-// seconds and more than the bound before; the last count has the rest.
+// Timing is a histogram of response times. Counts[i] counts the times above TimingBounds[i-1] and up to TimingBounds[i]
+// seconds. The last count is for times above all bounds.
 type Timing struct {
 	Counts []uint64 `json:"n"`
 	Sum    float64  `json:"sum"` // in seconds
@@ -125,7 +125,7 @@ func (t *Timing) Add(o *Timing) *Timing {
 	return sum
 }
 
-// Since returns t without the times of an earlier state. Both may be nil.
+// Since returns the times that were added to t after the earlier state then. Both may be nil.
 func (t *Timing) Since(then *Timing) *Timing {
 	if t == nil || then == nil || len(t.Counts) != len(then.Counts) {
 		return t
@@ -137,7 +137,7 @@ func (t *Timing) Since(then *Timing) *Timing {
 	return rest
 }
 
-// Total returns the number of times. t may be nil.
+// Total returns the number of observations. t may be nil.
 func (t *Timing) Total() (sum uint64) {
 	if t == nil {
 		return 0
@@ -179,7 +179,7 @@ type Stats struct {
 	Routes Breakdown `json:"routes,omitzero"`
 	Hosts  Breakdown `json:"hosts,omitzero"`
 
-	Failures []Failure `json:"failures,omitempty"` // of running workers; a sum may repeat a cause
+	Failures []Failure `json:"failures,omitempty"` // from running workers; a sum may repeat a cause
 
 	Overloads []Overload `json:"overloads,omitempty"` // a sum repeats a pool for each running worker
 
@@ -188,6 +188,6 @@ type Stats struct {
 	Memory      int64 `json:"memory,omitempty"`       // bytes that the worker uses
 	MemoryLimit int64 `json:"memory_limit,omitempty"` // its limits.memory, with auto resolved
 
-	Handover *Handover     `json:"handover,omitempty"` // nil: the worker does not drain, or its version does not count
-	Drains   []WorkerDrain `json:"-"`                  // in the sum of a node: its draining workers, and the last ones that exited
+	Handover *Handover     `json:"handover,omitempty"` // nil unless the worker is draining
+	Drains   []WorkerDrain `json:"-"`                  // only in a node's sum: its draining workers, and the last that exited
 }

@@ -8,8 +8,8 @@ import (
 // Step is the time between two calls of History.Advance.
 const Step = 5 * time.Second
 
-// A Report divides the last hour into bands, which widen with their age. Band 0 is the step in progress. Because ages take the
-// place of times, the reports of nodes add up even if their clocks differ.
+// A Report divides the last hour into time bands, which get wider with age. Band 0 is the step in progress. Bands are
+// defined by age instead of by timestamp, so the reports of several nodes can be added up even if their clocks differ.
 const (
 	bands       = 40
 	shortBands  = 2  // the last 5 to 10 s
@@ -17,7 +17,7 @@ const (
 	steps       = 1 + int(time.Hour/Step)
 )
 
-// firstStep has the newest step of each band, and then the end of the last band.
+// firstStep holds the newest step of each band, followed by the end of the last band.
 var firstStep = func() (first [bands + 1]int) {
 	for band := range bands {
 		width := 5 * time.Minute
@@ -36,7 +36,7 @@ var firstStep = func() (first [bands + 1]int) {
 
 func bandOf(step int) int { return sort.SearchInts(firstStep[:], step+1) - 1 }
 
-// Counts has the number of requests in each band, newest first.
+// Counts holds the number of requests in each band, newest first.
 type Counts [bands]float64
 
 func (c *Counts) add(more *Counts) {
@@ -51,7 +51,7 @@ func (c *Counts) subtract(part *Counts) {
 	}
 }
 
-// sum adds up the bands from one up to, but not including, another.
+// sum adds up the bands in the half-open range [from, to).
 func (c *Counts) sum(from, to int) (sum float64) {
 	for band := from; band < min(to, bands); band++ {
 		sum += c[band]
@@ -87,12 +87,12 @@ func (r *Report) span(n int) time.Duration {
 	return r.Elapsed + time.Duration(firstStep[min(n, bands)]-1)*Step
 }
 
-// period renders the time in which the requests of the newest n bands arrived.
+// period returns how far back the requests in the newest n bands go, rounded for display.
 func (r *Report) period(c *Counts, n int) time.Duration {
 	return max(r.span(c.oldest(n)+1), time.Second).Round(time.Second)
 }
 
-// rate returns the requests per second between two ages. It assumes that those of a band were spread evenly.
+// rate returns the requests per second between two ages. It assumes that requests are spread evenly within a band.
 func (r *Report) rate(c *Counts, from, to time.Duration) (rate float64) {
 	for band, n := range c {
 		begin, end := r.span(band), r.span(band+1)
@@ -103,8 +103,9 @@ func (r *Report) rate(c *Counts, from, to time.Duration) (rate float64) {
 	return rate
 }
 
-// steadyRate returns the rate that could be relied on before the newest n bands: the lowest one in three periods in a row. One
-// visitor who loads a page with a hundred images thus sets no expectation.
+// steadyRate returns the request rate that was sustained before the newest n bands. It is the lowest rate in three
+// consecutive periods, so that a burst, such as one visitor loading a page with a hundred images, does not count as
+// normal traffic.
 func (r *Report) steadyRate(c *Counts, n int) float64 {
 	const minPeriod = 20 * time.Second
 	from, began := r.span(n), c.oldest(bands)
@@ -127,8 +128,9 @@ func (r *Report) expected(c *Counts, n int) float64 {
 	return r.rate(c, from, from+min(max(from, 4*Step), time.Minute)) * from.Seconds()
 }
 
-// continues reports whether the failures in the newest n bands may still be going on. They have stopped after a pause that is long
-// for their rate: a minute on a busy site, and up to half an hour on a quiet one.
+// continues reports whether the failures in the newest n bands may still be going on. They count as stopped after a
+// pause that is long compared with their usual spacing. That takes a minute on a busy site, and up to half an hour on a
+// quiet one.
 func (r *Report) continues(failed *Counts, n int) bool {
 	pause := r.span(failed.newest())
 	usualPause := (r.span(failed.oldest(n)) - pause) / time.Duration(max(failed.last(n), 1))

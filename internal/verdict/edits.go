@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// EditedRoutes returns the routes whose requests may fare differently after a change, by the names that their counters have.
-// A route that is only renamed, or gets another host, is not among them.
+// EditedRoutes returns the routes whose requests may be handled differently after a configuration change, keyed by the
+// names that their counters use. A route that is only renamed, or gains an extra host, is not included.
 func EditedRoutes(before, after *config.Config) map[string]Edit {
 	listeners := refilteredListeners(before, after)
 	if len(listeners) == 0 && slices.Equal(before.Routes, after.Routes) { // a change of backends keeps the routes
@@ -21,7 +21,7 @@ func EditedRoutes(before, after *config.Config) map[string]Edit {
 		}
 	}
 	edits := map[string]Edit{}
-	firstOfLater := map[string]int{} // by host: the first new place among the routes that used to come later
+	firstOfLater := map[string]int{} // for each host, the lowest new position among the routes that used to come later
 	for _, r := range slices.Backward(before.Routes) {
 		var edit Edit
 		for _, s := range selectorsOf(r) {
@@ -50,7 +50,7 @@ func EditedRoutes(before, after *config.Config) map[string]Edit {
 	return edits
 }
 
-// A selector has the conditions of a route for one of its hosts.
+// A selector holds a route's match conditions for one of its hosts.
 type selector struct{ host, conditions string }
 
 func selectorsOf(r *config.Route) (all []selector) {

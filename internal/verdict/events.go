@@ -12,16 +12,17 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// The kinds of events for problems. Their reason is the kind of the problem.
+// The kinds of events about problems. The event's Reason holds the kind of the problem.
 const (
 	ProblemStart = "problem.start"
 	ProblemEnd   = "problem.end"
 )
 
 const (
-	// endAfter is how long a problem must be absent, so that one which comes and goes has a single pair of events.
+	// endAfter is how long a problem must be absent before it counts as ended, so that a flapping problem causes only
+	// one pair of events.
 	endAfter = 2 * Step
-	// maxOpen bounds the events that a thousand backends cause when they fail together.
+	// maxOpen limits the open problems, so that a thousand backends failing together do not cause a thousand events.
 	maxOpen = 100
 
 	relatedMark = "; also: "
@@ -38,7 +39,7 @@ type openProblem struct {
 	absentSince time.Time // zero while it lasts
 }
 
-// NewTracker continues after the events of an earlier supervisor.
+// NewTracker returns a Tracker that continues from the events of an earlier supervisor.
 func NewTracker(past []lb.Event) *Tracker {
 	t := &Tracker{open: map[[2]string]*openProblem{}}
 	for _, e := range past {
@@ -52,7 +53,8 @@ func NewTracker(past []lb.Event) *Tracker {
 	return t
 }
 
-// EventKey identifies the problem that an event is about. One without a kind is known by its text, apart from the numbers in it.
+// EventKey identifies the problem that an event is about. A problem without a kind is identified by its text with the
+// digits removed.
 func EventKey(e lb.Event) [2]string {
 	text, _, _ := strings.Cut(e.Detail, relatedMark)
 	if e.Kind == ProblemEnd {
@@ -61,7 +63,8 @@ func EventKey(e lb.Event) [2]string {
 	return [2]string{e.Subject, cmp.Or(string(e.Reason), strings.Join(strings.FieldsFunc(text, unicode.IsDigit), ""))}
 }
 
-// Update takes the current problems, before Fold, and returns the new events. A problem that becomes part of another has not ended.
+// Update takes the current problems, before Fold is applied, and returns the new events. A problem that is folded into
+// another does not count as ended.
 func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []lb.Event) {
 	present := map[[2]string]bool{}
 	for _, p := range problems {

@@ -21,15 +21,15 @@ type History struct {
 	Edits     map[string]*Edit         `json:"edits"`
 
 	last     reading
-	recent   [2]reading // at the start of the previous step, and of this one
-	marks    [2]reading // likewise for periods of markEvery steps
+	recent   [2]reading // readings at the start of the previous step and of this one
+	marks    [2]reading // the same, for periods of markEvery steps
 	advances int
 }
 
 // Bounds on a History. A series takes up to 3 KiB.
 const (
 	maxNames   = 2 * stats.MaxNodeSeries // routes, and pools with a cache
-	maxCauses  = stats.MaxFailures / 2   // errors, and rejections
+	maxCauses  = stats.MaxFailures / 2   // applies separately to errors and to rejections
 	maxChanges = 32
 	maxEdits   = 1000
 	markEvery  = 6
@@ -40,7 +40,7 @@ type reading struct {
 	stats stats.Stats
 }
 
-// A series has a count for each step, newest first. It ends with the oldest count that is not 0.
+// A series holds a count for each step, newest first. Trailing zeros are left out.
 type series []uint32
 
 type routeHistory struct{ Requests, Served, Redirected series }
@@ -87,7 +87,7 @@ func (s series) counts() (c Counts) {
 	return c
 }
 
-// Begin sets the counters from which the history continues.
+// Begin sets the baseline counters from which the history continues.
 func (h *History) Begin(now time.Time, s stats.Stats) {
 	if h.Routes == nil || h.Caches == nil || h.Edits == nil {
 		*h = History{Routes: map[string]*routeHistory{}, Caches: map[string]*cacheHistory{}, Edits: map[string]*Edit{}}
@@ -97,7 +97,7 @@ func (h *History) Begin(now time.Time, s stats.Stats) {
 	h.StepBegan, h.last, h.recent, h.marks = now, first, [2]reading{first, first}, [2]reading{first, first}
 }
 
-// Add counts the requests since the last counters in the current step.
+// Add adds the requests since the previous reading to the current step.
 func (h *History) Add(now time.Time, s stats.Stats) {
 	then := h.last.stats
 	if s.Routes.Total < then.Routes.Total { // concurrent readers can overtake each other
@@ -113,7 +113,8 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 		if h.Routes[more.Name] == nil && len(h.Routes) >= maxNames {
 			continue
 		}
-		// The class alone does not tell: a rejected gRPC call has the status 200, and a redirect loop has 301.
+		// The status class alone does not show whether a request was served. A rejected gRPC call has status 200, and a
+		// redirect loop has 301.
 		requests := more.Requests()
 		served := min(more.Classes[1]+more.Classes[2]+more.Classes[3], requests-min(requests, failed[more.Name]))
 		route := entry(h.Routes, more.Name)
@@ -135,8 +136,8 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 	}
 }
 
-// failure returns the series for a cause. If there is no room, a new error replaces the error that has paused longest, and a new
-// rejection such a rejection.
+// failure returns the series for a cause, and creates it if necessary. If there is no room, a new error replaces the
+// error that has been quiet longest. Rejections replace each other in the same way.
 func (h *History) failure(cause stats.Cause) *series {
 	if i := slices.IndexFunc(h.Failures, func(f *failureHistory) bool { return f.Cause == cause }); i >= 0 {
 		return &h.Failures[i].Counts
@@ -187,7 +188,8 @@ func (h *History) age(n int) {
 	maps.DeleteFunc(h.Edits, func(_ string, e *Edit) bool { return e.Step >= steps })
 }
 
-// Changed records a new generation, with the result of EditedRoutes. Call Add first, so that earlier requests count as earlier.
+// Changed records a new generation. edits is the result of EditedRoutes. Call Add first, so that requests from before
+// the change are not counted as coming after it.
 func (h *History) Changed(text string, edits map[string]Edit) {
 	change := Change{Text: text}
 	h.Changes = slices.Insert(h.Changes[:min(len(h.Changes), maxChanges-1)], 0, change)
@@ -207,8 +209,9 @@ func (h *History) Changed(text string, edits map[string]Edit) {
 	}
 }
 
-// Report describes the traffic up to the last counters. inService has the backends to judge, and the value of Backend.Bound for each.
-// The others have a problem already, or an operator has excluded them. pools has the pool of each route.
+// Report describes the traffic up to the last reading. inService maps the backends to judge to their value of
+// Backend.Bound. Other backends already have a problem, or an operator has excluded them. pools maps each route to its
+// pool.
 func (h *History) Report(node string, inService map[lb.BackendID]bool, pools map[string]string) *Report {
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes),
 		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},

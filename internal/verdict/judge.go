@@ -19,8 +19,9 @@ const (
 	kindSlow    = "slow"
 )
 
-// Judge returns the problems in the traffic of some nodes, and notes about changes that may well be intended. The first report is
-// that of the node which asks. Judge looks at the sum, and then at each node, because a large cluster would hide one broken node.
+// Judge returns the problems in the traffic of the given nodes, and notes about changes that may well be intended. The
+// first report must come from the node that is asking. Judge examines the sum first and then each node, because the sum
+// of a large cluster would hide one broken node.
 func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	total := sum(reports)
 	problems = append(total.problems(), total.rejectingBackends()...) // such a backend fails for all nodes alike
@@ -54,8 +55,8 @@ func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	return problems, total.notes()
 }
 
-// isEditedEverywhere reports whether all nodes that get requests for a route have edited it. Then only the sum can tell the effect,
-// because the visitors that one node misses may have gone to another.
+// isEditedEverywhere reports whether every node that gets requests for a route has applied an edit to it. In that case
+// only the sum shows the edit's effect, because visitors that one node lost may have gone to another.
 func isEditedEverywhere(route string, reports []*Report) bool {
 	return !slices.ContainsFunc(reports, func(r *Report) bool {
 		_, isRequested := r.Routes[route]
@@ -75,7 +76,7 @@ func (r *Report) failingSubjects() map[[2]string]bool {
 		served := r.Routes[f.Cause.Route].Served
 		kind, within := kindErrors, max(minuteBands, served.newest())
 		if f.Cause.Rejected {
-			kind, within = kindRejects, shortBands // older ones are likely a scanner's
+			kind, within = kindRejects, shortBands // older rejections probably come from a scanner
 		}
 		if f.Counts.newest() < within {
 			failing[[2]string{routeSubject(f.Cause.Route), kind}] = true
@@ -97,8 +98,9 @@ func sameAs(p api.Problem) func(api.Problem) bool {
 	return func(other api.Problem) bool { return keyOf(p) == keyOf(other) }
 }
 
-// Fold lists each fault once. It drops repetitions, and moves each problem into the first one that its PartOf names. For example, a
-// pool without a usable backend takes in its backends that are down, and the routes that fail for lack of them.
+// Fold lists each fault once. It drops duplicates, and merges each problem into the first problem that its PartOf
+// names. For example, the problem of a pool without a usable backend absorbs those of its down backends, and of the
+// routes that fail as a result.
 func Fold(problems []api.Problem) []api.Problem {
 	var all []api.Problem
 	seen, bySubject := map[[2]string]bool{}, map[string]int{}
@@ -146,7 +148,7 @@ func Fold(problems []api.Problem) []api.Problem {
 	return boundKinds(folded)
 }
 
-// some bounds a list of sentences.
+// some shortens a long list of sentences, replacing its end with "N more like these".
 func some(all []string) []string {
 	if len(all) <= words.MaxNamed+1 {
 		return all
@@ -193,7 +195,8 @@ func whyRoute(name string) string {
 	return "lbctl why route " + quoted(name)
 }
 
-// quoted sets off the conditions that stand for a route without a name, both in a sentence and for a shell.
+// quoted puts a route name in single quotes if it contains special characters, as the match conditions that name an
+// unnamed route do. The result suits both a sentence and a shell.
 func quoted(name string) string {
 	if strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789-_.") == "" {
 		return name

@@ -13,24 +13,24 @@ import (
 // Report describes the recent traffic of one node, or the sum of several. It contains no text from clients.
 type Report struct {
 	Node    string        `json:"node"`
-	Elapsed time.Duration `json:"elapsed"` // in the current step
+	Elapsed time.Duration `json:"elapsed"` // time elapsed in the current step
 
 	Routes   map[string]Route `json:"routes,omitempty"`
 	Failures []Failure        `json:"failures,omitempty"`
 	Caches   map[string]Cache `json:"caches,omitempty"`  // by pool
 	Changes  []Change         `json:"changes,omitempty"` // newest first
-	Edits    map[string]Edit  `json:"edits,omitempty"`   // the last one of each route
+	Edits    map[string]Edit  `json:"edits,omitempty"`   // the latest edit of each route
 
-	Short Window `json:"short"` // the last 5 to 10 s, in which a new fault shows
-	Long  Window `json:"long"`  // the last 30 to 60 s, in which it shows at low rates
+	Short Window `json:"short"` // the last 5 to 10 s, which reveal a new fault quickly
+	Long  Window `json:"long"`  // the last 30 to 60 s, which reveal a fault at low request rates
 }
 
 // Route counts the requests of a route.
 type Route struct {
 	Requests   Counts `json:"requests"`
 	Served     Counts `json:"served"`         // neither failed nor rejected
-	Redirected Counts `json:"redirected"`     // those with a 3xx
-	Pool       string `json:"pool,omitempty"` // to which it sends them
+	Redirected Counts `json:"redirected"`     // served with a 3xx status
+	Pool       string `json:"pool,omitempty"` // the pool that the route sends requests to
 }
 
 // Failure counts the requests that have failed for one cause.
@@ -51,47 +51,50 @@ type Change struct {
 	Step int    `json:"step"` // how many steps ago it took effect
 }
 
-// Edit is a change as it concerns one route. Its counts are exact, whereas the band of the change mixes earlier and later requests.
+// Edit describes how a change affects one route. It keeps its own exact counts, because the band that contains the
+// change mixes requests from before and after it.
 type Edit struct {
 	Change
-	Elapsed      time.Duration `json:"elapsed"`            // in its step when it took effect
+	Elapsed      time.Duration `json:"elapsed"`            // how far into its step the change took effect
 	Narrowed     bool          `json:"narrowed,omitempty"` // some of the route's requests may now go elsewhere
 	Altered      bool          `json:"altered,omitempty"`  // the route has other filters or another target
 	ServedBefore float64       `json:"served_before"`
-	UsualRate    float64       `json:"usual_rate"` // of those requests, per second
+	UsualRate    float64       `json:"usual_rate"` // requests served per second before the change
 	ServedSince  float64       `json:"served_since"`
 }
 
-// A Window has the details that are too large to keep for an hour.
+// A Window holds recent details that are too large to keep for an hour.
 type Window struct {
 	Length   time.Duration            `json:"length"`
 	Latency  map[string]Latency       `json:"latency,omitempty"`  // by route
-	Backends map[lb.BackendID]Backend `json:"backends,omitempty"` // those that are in service, and have had requests or are ejected
+	Backends map[lb.BackendID]Backend `json:"backends,omitempty"` // backends in service that had requests or are ejected
 	Queues   map[string]Queue         `json:"queues,omitempty"`   // by pool
 	Limits   []Limit                  `json:"limits,omitempty"`
 }
 
-// Latency has two histograms with the bounds stats.TimingBounds.
+// Latency holds two histograms with the bounds stats.TimingBounds.
 type Latency struct {
 	Now   *stats.Timing `json:"now"`
-	Usual *stats.Timing `json:"usual"` // of all requests before the window
+	Usual *stats.Timing `json:"usual"` // all requests before the window
 }
 
 // Backend counts the attempts at a backend, including those that a retry has hidden from the client.
 type Backend struct {
 	Requests float64              `json:"requests"`
 	Failures float64              `json:"failures,omitempty"`
-	Rejected float64              `json:"rejected,omitempty"` // with a 4xx
+	Rejected float64              `json:"rejected,omitempty"` // attempts answered with a 4xx
 	Reasons  map[lb.Reason]uint64 `json:"reasons,omitempty"`  // why attempts have failed
 	Ejected  bool                 `json:"ejected,omitempty"`
 	Slowness int                  `json:"slowness,omitempty"` // as in stats.BackendLoad
-	Slowest  float64              `json:"slowest,omitempty"`  // seconds that the slowest response took at least
-	Bound    bool                 `json:"bound,omitempty"`    // a hash or a session selects it, so its requests are no fair sample of the pool's
+	Slowest  float64              `json:"slowest,omitempty"`  // lower bound on the slowest response, in seconds
+	// Bound means that a hash or session affinity selects the backend, so its requests are not a fair sample of the
+	// pool's.
+	Bound bool `json:"bound,omitempty"`
 }
 
-// Limit counts the requests, connections or log lines that a limit has cost.
+// Limit counts the requests, connections or log lines that were dropped because of a limit.
 type Limit struct {
-	Object string  `json:"object"` // a listener; "": the access log
+	Object string  `json:"object"` // a listener, or "" for the access log
 	Cause  string  `json:"cause"`
 	Count  float64 `json:"count"`
 }
@@ -125,7 +128,8 @@ func sum(reports []*Report) *Report {
 	return total
 }
 
-// add keeps the change of the node that applied it first. Edits that are minutes apart are different ones, and the later one counts.
+// add merges another node's edit of the same route, keeping the change from the node that applied it first. Edits more
+// than two minutes apart count as different edits, and only the later one is kept.
 func (e *Edit) add(more Edit) {
 	const rollout = int(2 * time.Minute / Step)
 	switch {
@@ -156,7 +160,7 @@ func (w *Window) add(more Window) {
 	})
 }
 
-// merge adds each value of a map to the one with its key in another, which may be nil.
+// merge adds each value in more to the value with the same key in *sums, which may be nil.
 func merge[K comparable, V any](sums *map[K]V, more map[K]V, add func(sum *V, more V)) {
 	for key, value := range more {
 		if *sums == nil {
@@ -178,7 +182,8 @@ func entry[K comparable, V any](m map[K]*V, key K) *V {
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-// sortedFailures has a fixed order, so that a problem keeps its subject from one status to the next.
+// sortedFailures returns the failures in a fixed order, so that a problem keeps its subject from one status to the
+// next.
 func sortedFailures(counts map[stats.Cause]*Counts) (all []Failure) {
 	for _, cause := range slices.SortedFunc(maps.Keys(counts), compareCauses) {
 		all = append(all, Failure{cause, *counts[cause]})

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	minTimed    = 5 // responses, before their latency counts
+	minTimed    = 5 // responses needed before their latency counts
 	slowFactor  = 4
-	slowBackend = 0.1 // seconds; below them, a backend is not slow however fast the others are
+	slowBackend = 0.1 // seconds; a faster backend is never slow, however fast the others are
 	slowRoute   = 1.0
 )
 
@@ -102,7 +102,7 @@ func (w *Window) limitCounts() map[[2]string]int {
 	return counts
 }
 
-// limits reports the limits that are still being reached, and have been a few times.
+// limits reports the limits that have been hit several times and are still being hit.
 func (r *Report) limits() (all []api.Problem) {
 	short, long, within := r.Short.limitCounts(), r.Long.limitCounts(), " in the last "+r.Long.Length.String()
 	for _, key := range slices.SortedFunc(maps.Keys(long), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {

@@ -15,10 +15,10 @@ import (
 const (
 	minFailures    = 5    // so that single errors raise no problem
 	minFailedShare = 0.05 // as in the alert CirqueErrors
-	fewFailures    = 3    // are enough if they are a large part of the requests
+	fewFailures    = 3    // enough if they are a large share of the requests
 )
 
-// A tally has the failures among the requests of some time.
+// A tally counts the requests in a period, and how many of them failed.
 type tally struct {
 	failed, requests float64
 	period           time.Duration
@@ -26,13 +26,14 @@ type tally struct {
 
 func (t tally) share() float64 { return t.failed / max(t.requests, t.failed, 1) }
 
-// isHigh needs fewer failures if they are a third of the requests, because the balancer soon avoids such a backend.
+// isHigh reports whether there are too many failures. Fewer are needed if they are a third of the requests, because the
+// balancer soon avoids such a backend.
 func (t tally) isHigh() bool {
 	return t.failed >= minFailures && t.share() >= minFailedShare || t.failed >= fewFailures && t.share() >= 1.0/3
 }
 
-// outlasts reports whether a problem holds in view of the newest requests. It ends as soon as so many have succeeded that a few
-// would have failed.
+// outlasts reports whether the problem in t still holds, given the newest requests. It ends once so many requests have
+// succeeded without a failure that, at the old failure rate, a few would have failed.
 func (t tally) outlasts(newest tally) bool {
 	return newest.failed > 0 || newest.requests*t.share() < fewFailures
 }
@@ -71,7 +72,8 @@ func (r *Report) routeErrors() (all []api.Problem) {
 		if !isCounted { // it is beyond stats.MaxNodeSeries
 			route = r.Routes[stats.Other]
 		}
-		// A scanner's rejections must not dilute the errors. Those from a backend stay, since they show that it works.
+		// Rejections by lbd are not counted as requests, so that a scanner cannot dilute the errors. Rejections by a
+		// backend are counted, because they show that it works.
 		var failed Counts
 		var errors []Failure
 		for _, f := range byRoute[name] {
@@ -103,7 +105,8 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	return all
 }
 
-// mainCause returns the most frequent cause in the newest n bands. It names a backend only if that one has nearly all of its failures.
+// mainCause returns the most frequent cause in the newest n bands. It names a backend only if that backend accounts for
+// nearly all of those failures.
 func mainCause(all []Failure, n int) (main stats.Cause, count float64) {
 	inPool := map[stats.Cause]float64{}
 	for _, f := range all {
@@ -123,7 +126,8 @@ func mainCause(all []Failure, n int) (main stats.Cause, count float64) {
 	return main, count
 }
 
-// changeBeforeErrors returns the change before which errors were rare, and after which the first requests failed.
+// changeBeforeErrors returns the configuration change that the errors began with, or "". Errors must have been rare
+// before the change, and must have started right after it.
 func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 	const earlierBands = 6
 	for _, c := range r.Changes {
@@ -131,7 +135,8 @@ func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 		first := failed.oldest(band + 1)
 		after := r.tally(failed, &route.Requests, band+1)
 		before := tally{failed: failed.sum(band+1, band+1+earlierBands), requests: route.Requests.sum(band+1, band+1+earlierBands)}
-		// A wide band does not tell whether the change or the first error came first, unless the route used to work.
+		// Within a wide band, it is unknown whether the change or the first error came first, unless the route used to
+		// work.
 		isOrdered := band <= minuteBands || route.Served.sum(band, bands) > 0
 		if isOrdered && after.isHigh() && before.share() < after.share()/4 && r.follows(first, band, &route.Served) {
 			return c.Text
@@ -152,8 +157,8 @@ func since(change string) string {
 	return "; this began after " + change
 }
 
-// failsWithItsPool reports whether the rest of a backend's pool does no better. Then a drain would not help, and the fault is that of
-// the application, such as one page that raises an exception everywhere.
+// failsWithItsPool reports whether the rest of a backend's pool is doing no better. In that case draining the backend
+// would not help. The fault lies in the application, for example a page that raises an exception on every backend.
 func (r *Report) failsWithItsPool(id lb.BackendID) bool {
 	own, inService := r.Long.Backends[id]
 	rest := r.Long.restOfPool(id)
@@ -174,7 +179,8 @@ func (w *Window) backendIDs() []lb.BackendID {
 	return slices.SortedFunc(maps.Keys(w.Backends), compareIDs)
 }
 
-// backendErrors includes the attempts that a retry has hidden from the client. An ejected backend gets no requests, so its ejection counts.
+// backendErrors reports the backends that fail too often, including attempts that a retry hid from the client. An
+// ejected backend gets no requests, so the ejection itself counts as evidence.
 func (r *Report) backendErrors() (all []api.Problem) {
 	firstInPool := map[string]string{}
 	for _, id := range r.Long.backendIDs() {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// notes describes what has suddenly stopped. These are not problems, because a batch job that ends, a site that has moved and a
-// purge look the same as a fault.
+// notes describes traffic that has suddenly stopped. These are not reported as problems, because a finished batch job,
+// a site that has moved or a cache purge looks the same as a fault.
 func (r *Report) notes() []string {
 	var silent, redirecting, uncached []string
 	for _, name := range sortedKeys(r.Routes) {
@@ -39,7 +39,9 @@ const (
 	maxNoteAge = 30 * time.Minute
 )
 
-// replaced returns for how many bands one outcome has been below a tenth of its steady rate while another has taken its place, and that rate.
+// replaced detects that one outcome has taken the place of another, such as cache misses replacing hits. It returns the
+// number of bands for which usual has been below a tenth of its steady rate while instead made up for it, and that
+// steady rate.
 func (r *Report) replaced(usual, instead *Counts) (length int, rate float64) {
 	if instead.newest() >= minuteBands {
 		return 0, 0

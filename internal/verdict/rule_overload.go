@@ -18,11 +18,11 @@ const KindOverload = "overload"
 
 // Queue describes a pool whose requests have had to wait during a window.
 type Queue struct {
-	Offered  float64 `json:"offered"`  // the requests that came
+	Offered  float64 `json:"offered"`  // requests that arrived
 	Served   float64 `json:"served"`   // the responses for which a client was still waiting
 	Rejected float64 `json:"rejected"` // the requests that got a 503 for lack of room
-	Waiting  int     `json:"waiting"`  // in lbd, at the start or the end of the window, whichever is less
-	Active   int     `json:"active"`   // at the backends, at the end
+	Waiting  int     `json:"waiting"`  // requests queued in lbd: the lower of the counts at the window's start and end
+	Active   int     `json:"active"`   // requests at the backends at the end of the window
 
 	// These are as in stats.Overload.
 	InBackends bool               `json:"in_backends,omitempty"`
@@ -46,7 +46,7 @@ func (q *Queue) addBackend(l stats.BackendLoad) {
 	q.add(Queue{Offered: float64(l.Requests), Served: float64(max(l.Latency.Total(), l.Connected)), Active: l.Active})
 }
 
-// queuesOf returns the queues of a window, still without the requests that have reached a backend.
+// queuesOf returns the queues of a window. The requests that reached a backend are added later, by addBackend.
 func queuesOf(now, then stats.Stats) map[string]Queue {
 	all := map[string]Queue{}
 	add := func(pool string, more Queue) {

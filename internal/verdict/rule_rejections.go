@@ -12,15 +12,15 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// No number or share of 404s and 429s proves a fault, because one scanner can send a hundred times the requests of all visitors.
-// But a scanner's rejections come on top of the served requests, whereas those of a fault take their place. So each rule in this
-// file looks for a victim: a route that serves less than it did.
+// No number or share of 404s and 429s proves a fault, because one scanner can send a hundred times as many requests as
+// all real visitors. But a scanner's rejections come on top of the served requests, whereas a fault's rejections
+// replace them. So each rule in this file looks for a victim, which is a route that serves less than it used to.
 
 // An outage is the evidence that some rejections harm a route.
 type outage struct {
 	victim string
-	bands  int    // since it began
-	change string // after which it began; "": none
+	bands  int    // number of bands since it began
+	change string // the change after which it began, or ""
 }
 
 func (r *Report) rejections() (all []api.Problem) {
@@ -61,8 +61,9 @@ func (r *Report) rejections() (all []api.Problem) {
 	return all
 }
 
-// mismatch ranks the explanations for one victim, because a scanner may begin at the same time as a fault. Rejections on the victim's
-// own route come first, and then those whose number is closest to the requests that it used to serve.
+// mismatch scores how badly a failure explains a victim's outage; the lowest score wins. There may be several
+// candidates, because a scanner can start at the same time as a fault. Rejections on the victim's own route are
+// preferred, and then those whose number is closest to the number of requests that the victim used to serve.
 func (r *Report) mismatch(f *Failure, o outage) float64 {
 	served := r.Routes[o.victim].Served
 	expected := max(r.expected(&served, o.bands), 1)
@@ -139,7 +140,7 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 	expected := edit.UsualRate * age.Seconds()
 
 	areNew := gain >= minFailures && gain >= rejected/2 && t.share() >= 0.2 && r.follows(first, band, &route.Served)
-	// Without any earlier request, only a filter that rejects the first ones is suspect.
+	// If the route had no requests before the edit, only a filter that rejects its very first requests is suspect.
 	workedBefore := edit.ServedBefore >= fewFailures ||
 		isOwn && f.Cause.Reason != "" && route.Requests.sum(n, bands) == 0 && r.span(band)-r.span(first+1) < time.Minute
 	// The margin is two standard deviations of a count of random arrivals.
@@ -150,7 +151,8 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 	return outage{victim, n, edit.Text}
 }
 
-// isUncured reports whether the rejections in the newest n bands go on. t has their share.
+// isUncured reports whether the rejections in the newest n bands are still going on. t gives their share of the
+// requests.
 func (r *Report) isUncured(f *Failure, victim *Route, t tally, n int) bool {
 	recent := tally{failed: f.Counts.last(shortBands), requests: f.Counts.last(shortBands) + victim.Served.last(shortBands)}
 	hasRecovered := recent.requests >= 4*minFailures && recent.share() < t.share()/4 // a scanner may keep the rejections from ending
@@ -160,7 +162,8 @@ func (r *Report) isUncured(f *Failure, victim *Route, t tally, n int) bool {
 // minDisplaced is the number of requests that a route must lose if no edit of it is to blame.
 const minDisplaced = 15
 
-// onsets returns the numbers of bands for which the rejections have risen, if required only those that begin with a change.
+// onsets returns each n for which the rejections rose n bands ago. If needsChange is set, it returns only those that
+// coincide with a configuration change.
 func (r *Report) onsets(f *Failure, needsChange bool) (all []int) {
 	for n := shortBands; n < bands; n++ {
 		if f.Counts[n-1] > 0 && (!needsChange || r.changeAround(n) != "") && r.gain(&f.Counts, n) >= minDisplaced && r.continues(&f.Counts, n) {
@@ -180,13 +183,14 @@ func (r *Report) changeAround(n int) string {
 	return ""
 }
 
-// displacement finds the moment from which a route with steady traffic has served half as much or less, while about as many requests
-// were rejected. That needs no edit of the route: the backends may have a bad release, or the keys of a JWT issuer have changed.
+// displacement finds the moment since which a route with steady traffic has served at most half as much, while about as
+// many requests were rejected instead. This needs no edit of the route. For example, the backends may have received a
+// bad release, or a JWT issuer may have changed its keys.
 func (r *Report) displacement(f *Failure, victim string, onsets []int) (best outage) {
 	if len(onsets) == 0 {
 		return best
 	}
-	const maxRepeats = 5 // clients repeat rejected requests; far more rejections than that are someone else's
+	const maxRepeats = 5 // clients retry rejected requests, but far more rejections than this have another source
 	route, highest := r.Routes[victim], 0.0
 	served := &route.Served
 	if victim != f.Cause.Route { // the victim no longer sees them at all
@@ -212,12 +216,13 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 	return best
 }
 
-// isUnusual reports whether scanners do not meet a rejection.
+// isUnusual reports whether a rejection is of a kind that scanners do not trigger.
 func isUnusual(c stats.Cause) bool {
 	return c.Status == 413 || c.Reason == lb.BodyTooLarge || c.Reason == stats.RedirectLoop
 }
 
-// unusual needs no past, so it also finds a route that has never worked.
+// unusual reports rejections that scanners do not trigger. It needs no history, so it also finds a route that has never
+// worked.
 func (r *Report) unusual(f *Failure) outage {
 	edit := r.Edits[f.Cause.Route]
 	if !isUnusual(f.Cause) || edit.Altered && bandOf(edit.Step) < f.Counts.newest() { // a later edit may have cured it
@@ -232,9 +237,10 @@ func (r *Report) unusual(f *Failure) outage {
 	return outage{}
 }
 
-// rejectsAlone returns the window in which a backend has rejected nearly all requests, although its pool serves them; or nil. Over
-// time a scanner's requests are spread over the pool, so they cannot cause that. But a short burst may go to one backend, because
-// the balancer favours it at that moment, or it has just returned from a drain. So two of three signs must agree.
+// rejectsAlone returns the window in which a backend rejected nearly all requests while the rest of its pool served
+// them, or nil. A scanner cannot cause that in the long run, because its requests are spread over the pool. But a short
+// burst may all go to one backend, if the balancer happens to favour it or it has just returned from a drain. So two of
+// three signs must agree.
 func (r *Report) rejectsAlone(id lb.BackendID) *Window {
 	if s := r.Short.Backends[id]; s.Requests-s.Rejected >= max(fewFailures, s.Rejected) { // it has been repaired
 		return nil

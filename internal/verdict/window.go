@@ -11,7 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// limitCounters has the metrics for Window.Limits, each with the labels of its object and its cause.
+// limitCounters lists the metrics behind Window.Limits. Each entry is a metric name, its object label and its cause
+// label.
 var limitCounters = [][3]string{
 	{"lbd_rejected_connections_total", "listener", "reason"},
 	{"lbd_access_log_dropped_lines_total"},
@@ -109,7 +110,7 @@ func failuresSince(now, then stats.Stats) map[stats.Cause]uint64 {
 	return counts
 }
 
-// samplesSince returns how much a counter has risen, by the values of two labels.
+// samplesSince returns how much a counter has risen, keyed by the values of two of its labels.
 func samplesSince(now, then stats.Stats, name, first, second string) map[[2]string]float64 {
 	counts := map[[2]string]float64{}
 	add := func(samples []stats.Sample, sign float64) {
