@@ -75,7 +75,7 @@ int accept_packet(struct __sk_buff *skb)
 	__u8 protocol;
 	__u32 offset;
 
-	if (!agent || skb->pkt_type || !load_packet(skb, &h))	/* pkt_type 0: to this host */
+	if (!agent || skb->pkt_type || !load_packet(skb, &h))	/* pkt_type 0 means addressed to this host */
 		return TC_NEXT;
 	if (find_vip(&h.tuple.dst))
 		return is_from_node(skb, agent) ? check_segment(skb, &h, NULL) : TC_NEXT;

@@ -98,7 +98,7 @@ type Clock struct {
 // Flags of a Peer.
 const (
 	PeerBounce   = 1 << iota // XDP_TX works on the interface to the peer
-	PeerByKernel             // that interface, such as a bridge or tunnel, accepts no frames from XDP
+	PeerByKernel             // the interface to the peer, such as a bridge, accepts no frames from XDP
 	PeerDown                 // the peer misses heartbeats and gets no new connections
 )
 

@@ -101,7 +101,7 @@ int translate(struct __sk_buff *skb)
 	__u32 service;
 	__be16 id;
 
-	/* A frame with a tag arrives again at the interface of its VLAN. pkt_type 0: to this host. */
+	/* A frame with a tag arrives again at the interface of its VLAN. pkt_type 0 means addressed to this host. */
 	if (!scratch || !table || skb->pkt_type || (skb->vlan_present && skb->vlan_tci & 0xfff) ||
 	    (skb->protocol != be16(ETH_P_IP) && skb->protocol != be16(ETH_P_IPV6)))
 		return TC_NEXT;

@@ -13,7 +13,7 @@ struct nat_tuple {
 	struct address src, dst;
 	__be16 sport, dport;
 	__u8 protocol;
-	__u8 reply;		/* 0: client to VIP; 1: backend to node */
+	__u8 reply;		/* 0 for client to VIP, 1 for backend to node */
 	__be16 query;		/* ID of a DNS query, or 0 */
 };
 _Static_assert(sizeof(struct nat_tuple) == 40, "struct nat_tuple");

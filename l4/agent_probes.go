@@ -93,7 +93,7 @@ func (p *agentProbes) signal() {
 
 // run sends probes until stop closes, and calls changed after targets have begun or ceased to answer.
 func (p *agentProbes) run(stop <-chan struct{}, changed func()) {
-	var round <-chan time.Time // is nil without targets
+	var round <-chan time.Time // nil without targets
 	for {
 		all := false
 		select {

@@ -122,7 +122,7 @@ func (d *Datapath) Capture(ctx context.Context, c Capture, add func(PacketSample
 	return done, err
 }
 
-// readSample waits for a packet and skips those of an earlier capture.
+// readSample waits for a packet and skips any left over from an earlier capture.
 func readSample(ring *ringbuf.Reader, began uint64, done *Captured, add func(PacketSample) error) error {
 	r, err := ring.Read()
 	if err != nil {

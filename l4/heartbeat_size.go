@@ -26,7 +26,7 @@ const (
 	searchAfter = 4
 )
 
-// plateaus are the sizes to try after the full one: the MTUs that the guides ask for, that of Ethernet, those of common
+// plateaus are the sizes to try after the full one: the MTUs that the guides ask for, the MTUs of Ethernet and common
 // overlays, and the minimum of IPv6.
 var plateaus = [...]int{1592, 1560, 1500, 1450, 1400, 1280}
 

@@ -33,7 +33,7 @@ type nextHops struct {
 	network    *netlink.Handle
 	host       *netdev.Host
 	placed     placement
-	vrfs       []int // indexes of the VRFs in which routes are looked up, in this order; 0: the main table
+	vrfs       []int // indexes of the VRFs in which routes are looked up, in order; 0 is the main table
 	neighbours map[neighbourKey]netlink.Neigh
 }
 

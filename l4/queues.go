@@ -64,7 +64,7 @@ func (d *Datapath) reconcileHashes() (notes []string) {
 	return notes
 }
 
-// tunnelCards returns the cards that receive the tunnels of peers, or those of services whose backend is this host.
+// tunnelCards returns the network cards that receive tunnel packets, either from peers or as a backend.
 func (d *Datapath) tunnelCards() (cards []netlink.Link) {
 	var links []netlink.Link
 	if d.kernel != nil {

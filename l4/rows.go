@@ -210,7 +210,7 @@ func (c *chain) add(owner int16) bool {
 type precedence struct {
 	members []steering.Member
 	keys    []uint64
-	listed  int16 // the members below this index are those of the current epoch
+	listed  int16 // members[:listed] belong to the current epoch
 }
 
 // displace replaces the last owner in the chain with an older owner, if the older one takes precedence. The newest

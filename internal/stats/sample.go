@@ -69,7 +69,7 @@ type BackendLoad struct {
 
 	// The following fields are set only in a sum over several workers.
 	Workers  int `json:"workers,omitempty"`  // workers that have the backend now
-	Ejecting int `json:"ejecting,omitempty"` // of these, workers that ejected it
+	Ejecting int `json:"ejecting,omitempty"` // how many of those workers have ejected it
 }
 
 // Add adds the load of another worker, without the fields that count workers.
@@ -188,6 +188,6 @@ type Stats struct {
 	Memory      int64 `json:"memory,omitempty"`       // bytes that the worker uses
 	MemoryLimit int64 `json:"memory_limit,omitempty"` // its limits.memory, with auto resolved
 
-	Handover *Handover     `json:"handover,omitempty"` // nil unless the worker is draining
+	Handover *Handover     `json:"handover,omitempty"` // nil if the worker is not draining, or its version does not count
 	Drains   []WorkerDrain `json:"-"`                  // only in a node's sum: its draining workers, and the last that exited
 }

@@ -38,7 +38,7 @@ func networksOf(addresses []netip.Prefix) (networks []netip.Prefix) {
 	return networks
 }
 
-// setNetworks replaces the networks of a link. It keeps those of an IP version that now has none, so
+// setNetworks replaces the networks of a link. If an IP version has none left, its old ones stay, so
 // that their VIPs do not move to other networks while an interface lacks its addresses.
 func (l *link) setNetworks(now []netip.Prefix) {
 	l.missing = false
