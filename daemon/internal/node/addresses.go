@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// addressWatch has the addresses of the host, which distinguish its own listeners from VIPs.
+// addressWatch tracks the host's own addresses. A listener on one of them is not a VIP.
 type addressWatch struct {
-	list   []netip.Addr // of the last successful read
+	list   []netip.Addr // from the last successful read
 	readAt time.Time
-	err    error // of the last read
+	err    error // nil if the last read succeeded
 }
 
 // refresh reads the addresses at most every addressesEvery, and reports whether they changed. With

@@ -14,11 +14,11 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// neighboursTopic has the VIPs that a node replies for.
+// neighboursTopic carries the VIPs for which each node answers ARP and neighbour discovery.
 var neighboursTopic = gossip.Topic[plan.Neighbour]{Spec: gossip.Neighbours}
 
-// neighbours returns what the nodes published about their replies, with the current state of
-// this one.
+// neighbours returns the ARP and neighbour discovery state of every node, by name. Peers' entries come from gossip, and
+// this node's entry comes directly from its Announcer.
 func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 	all := map[string]plan.Neighbour{}
 	if n.o.Cluster != nil {
@@ -41,7 +41,7 @@ func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 	return all
 }
 
-// announce applies an assignment, and publishes the state of this node's replies.
+// announce tells the Announcer which VIPs to answer for, and publishes this node's state to its peers.
 func (n *Node) announce(d plan.Desired) {
 	if n.o.Cluster != nil && !reflect.DeepEqual(d.Neighbour, n.applied.Neighbour) {
 		if err := neighboursTopic.Publish(n.o.Cluster, d.Neighbour); err != nil {
@@ -58,7 +58,7 @@ func (n *Node) tickLinks() bool {
 	return n.o.Announcer != nil && n.o.Announcer.Report().Down != n.applied.Neighbour.Down
 }
 
-// reachProblems reports the VIPs whose address a host outside the cluster has.
+// reachProblems reports each VIP that a host outside the cluster also uses.
 func reachProblems(all []steering.Reach) (problems []api.Problem) {
 	for _, r := range all {
 		if r.Foreign == "" {
@@ -74,7 +74,8 @@ func reachProblems(all []steering.Reach) (problems []api.Problem) {
 	return problems
 }
 
-// replyNotes reports interfaces without XDP. There the supervisor replies to lookups of VIPs.
+// replyNotes returns a status note for each interface without XDP. On such an interface the supervisor process answers
+// ARP and neighbour discovery, so a restart interrupts the replies.
 func replyNotes(c *config.Config, f Fastpath) (notes []string) {
 	if c.Announce.L2 == nil {
 		return nil

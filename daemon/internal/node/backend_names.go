@@ -11,15 +11,17 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// An override of a backend with a host name is saved and shared under that name. Each node applies it to the addresses
-// that the name has there, so it outlasts a change of the address.
+// If a backend is configured by host name, its override is saved and shared under that name. Each node applies the
+// override to whatever addresses the name resolves to there. For example, a drain of app.example.com:80 stays in force
+// when the name moves to a new address.
 
 // overridesInForce returns the overrides of backends by address. Called by run.
 func (n *Node) overridesInForce() map[lb.BackendID]state.Admin {
 	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
 }
 
-// byAddress moves the overrides of names to their addresses in the configurations, if they have any.
+// byAddress returns saved with each override of a host name copied to the name's addresses in configs, and the name's
+// own entry removed. A name without addresses keeps its entry.
 func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) map[lb.BackendID]state.Admin {
 	if len(saved) == 0 {
 		return saved
@@ -43,7 +45,7 @@ func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) ma
 	return all
 }
 
-// namedBackends returns the name of each backend that has one. c may be nil.
+// namedBackends maps the ID of each resolved backend to the ID under its host name. c may be nil.
 func namedBackends(c *config.Config) map[lb.BackendID]lb.BackendID {
 	if c == nil {
 		return nil
@@ -62,14 +64,15 @@ func namedBackends(c *config.Config) map[lb.BackendID]lb.BackendID {
 	return names
 }
 
-// listsName reports whether the address of id is a host name in its pool.
+// listsName reports whether id.Address is one of the host names that its pool lists.
 func listsName(c *config.Config, id lb.BackendID) bool {
 	p := c.Pool(id.Pool)
 	return p != nil && slices.Contains(p.Names, id.Address)
 }
 
-// overrideUpcoming sends the overrides for the new addresses of names to the workers, before these get the addresses.
-// Call done when the update has succeeded or failed.
+// overrideUpcoming sends the workers the overrides for newly resolved addresses before the workers learn the addresses
+// themselves. Otherwise a drained name could briefly get traffic at its new address. Call done when the update has
+// succeeded or failed.
 func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done func()) {
 	if len(n.backends.State().Backends) == 0 || len(namedBackends(c)) == 0 {
 		return func() {}
@@ -81,7 +84,8 @@ func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done fun
 	return func() { n.doUnlessStopped(func() { n.upcoming = nil }) }
 }
 
-// checkOverriddenByName rejects a command that would cancel the override of a name for only one of its addresses.
+// checkOverriddenByName rejects a command that would cancel a host name's override for just one of the name's
+// addresses.
 func (n *Node) checkOverriddenByName(c *config.Config, id lb.BackendID, cancels bool) error {
 	if name, ok := namedBackends(c)[id]; ok && cancels && n.backends.State().Has(name) && !n.backends.State().Has(id) {
 		return fail(Conflict, "repeat the command with "+name.String(), "backend %s has the override of its name", id)
@@ -89,7 +93,8 @@ func (n *Node) checkOverriddenByName(c *config.Config, id lb.BackendID, cancels 
 	return nil
 }
 
-// withNames returns the configuration with the names of the document in place of their addresses.
+// withNames returns the configuration with backend host names as the operator wrote them, instead of the resolved
+// addresses.
 func (r running) withNames() *config.Config {
 	if r.config == r.listed {
 		return r.config

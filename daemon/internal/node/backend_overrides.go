@@ -46,7 +46,8 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	return n.awaitNodes(ctx, receipt, o.Node)
 }
 
-// saveBackendOverride admits one command at a time, so that two drains cannot each count on the backend of the other.
+// saveBackendOverride checks and saves one command at a time. Otherwise two concurrent drains could empty a pool, each
+// assuming that the other's backend stays usable.
 func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) (none override.Receipt, _ error) {
 	if err := n.overrideChanges.acquire(ctx); err != nil {
 		return none, err
@@ -66,7 +67,8 @@ func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a
 	return receipt, nil
 }
 
-// takesLastBackend reports whether a command leaves some traffic without a backend, by the health that this node sees.
+// takesLastBackend reports whether a command would leave some traffic without a usable backend, according to this
+// node's health checks.
 func takesLastBackend(now *Snapshot, overrides *override.State, o api.BackendOverride) bool {
 	view := func(saved map[lb.BackendID]state.Admin) poolView {
 		return newPoolView(now.Config, state.State{Health: now.State.Health, Up: now.State.Up, Admin: byAddress(saved, now.Config)})
@@ -101,8 +103,8 @@ func overrideEvent(o api.BackendOverride, by string) lb.Event {
 	return e
 }
 
-// awaitNodes returns when a command is in force on this node and all other live ones. If it is limited
-// to a node, that one must confirm it in any case.
+// awaitNodes waits until a command is in force on this node and on all other live nodes. If only names a node, that
+// node must confirm the command even if it is unreachable.
 func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) error {
 	if err := n.Turn(); err != nil {
 		return errOverrideUnconfirmed
@@ -128,7 +130,7 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 	return nil
 }
 
-// BackendDrain returns the state of a backend's drain on every node; none if the backend was removed.
+// BackendDrain returns the progress of a backend's drain on every node. The list is empty if the backend was removed.
 func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainProgress, error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return nil, err
@@ -143,9 +145,10 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 	return all, nil
 }
 
-// followBackendOverrides passes the configuration to the overrides, and takes their state. Called by run.
+// followBackendOverrides passes the running configuration to the override controller, and reads back the overrides in
+// force. Called by run.
 func (n *Node) followBackendOverrides() {
-	if n.running.trial == nil { // a removal that lbd reverts does not end an override
+	if n.running.trial == nil { // an unconfirmed removal may be reverted, so it must not end an override
 		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedDocument)
 	}
 	n.overrides.Backends = n.overridesInForce()

@@ -13,15 +13,15 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// BackupOverrides are the operator overrides that a backup has. The drain of a node and the overrides of
-// backends for one node are not among them, because a new host does not need them.
+// BackupOverrides are the operator overrides that a backup includes. Node drains and backend overrides limited to one
+// node are left out, because a new host does not need them.
 type BackupOverrides struct {
 	Backends  map[lb.BackendID]state.Admin `json:"backends,omitempty"`
-	Listeners map[string]time.Time         `json:"listeners,omitempty"` // start of the drain
+	Listeners map[string]time.Time         `json:"listeners,omitempty"` // when each listener's drain began
 	Canaries  map[string]canary.Decision   `json:"canaries,omitempty"`
 }
 
-// CheckBackup rejects a backup of a witness, whose restore would close the listeners of all nodes.
+// CheckBackup rejects a backup taken on a witness, because restoring it would close the listeners on all nodes.
 func (lc *Lifecycle) CheckBackup() error {
 	if lc.replica != nil && lc.current().isWitness() {
 		return onWitness(Conflict)
@@ -29,7 +29,8 @@ func (lc *Lifecycle) CheckBackup() error {
 	return nil
 }
 
-// BackupObjects returns the text and the files of the running objects, whether the file or a shared configuration owns them.
+// BackupObjects returns the text of the running objects and the files they refer to, whether they come from the
+// configuration file or from the shared configuration.
 func (lc *Lifecycle) BackupObjects() api.Draft {
 	now := lc.current()
 	d := api.Draft{Text: now.objects, Files: now.shareable()}
@@ -39,7 +40,8 @@ func (lc *Lifecycle) BackupObjects() api.Draft {
 	return d
 }
 
-// RestoreObjects makes a result of BackupObjects the shared configuration, also if the file has objects.
+// RestoreObjects installs a result of BackupObjects as the shared configuration, even if the configuration file also
+// defines objects.
 func (lc *Lifecycle) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
 	d.Name = "the backup"
 	return lc.change(ctx, edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
@@ -52,8 +54,8 @@ func (n *Node) BackupOverrides() BackupOverrides {
 	return BackupOverrides{n.backends.State().Shared(), maps.Clone(o.Listeners), n.canaries.State().Decisions}
 }
 
-// RestoreOverrides replaces the drains of this node's listeners, and the overrides of backends on all nodes.
-// Canaries keep decisions that are newer than the backup.
+// RestoreOverrides replaces the listener drains on this node and the backend overrides on all nodes. A canary decision
+// that is newer than the backup is kept.
 func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api.ChangeOptions) error {
 	for id, o := range from.Backends {
 		if o.Weight != nil && (*o.Weight < 0 || *o.Weight > api.MaxWeight) {

@@ -18,11 +18,13 @@ import (
 )
 
 const (
-	banTopic       = "ban" // of calls
+	banTopic       = "ban" // topic for calls between nodes
 	banCallsAtOnce = 32
-	banEventEvery  = time.Minute // for automatic bans, which would displace all other events
+	banEventEvery  = time.Minute // limits events for automatic bans, which would crowd out all others
 
-	widestBan4, widestBan6 = 8, 16 // bits; no operator of a network has more, so a shorter prefix is a typing error
+	// These are the shortest prefixes that can be banned, in bits. No network operator owns a larger block, so a
+	// shorter prefix is a typing error.
+	widestBan4, widestBan6 = 8, 16
 )
 
 // Ban adds or removes a ban on all nodes. It returns when each live node enforces the change or has failed to, with
@@ -50,7 +52,7 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 		return api.BanResult{}, err
 	}
 	result.Nodes = n.confirmBan(ctx, banRequest{network, c.Remove, change})
-	if !c.Remove && errors.Is(ctx.Err(), context.Canceled) { // the same ban again changes nothing, but a second removal would fail
+	if !c.Remove && errors.Is(ctx.Err(), context.Canceled) { // repeating a ban is harmless, but repeating a removal would fail
 		return api.BanResult{}, errStopping
 	}
 	if why := n.Snapshot().WhyBlocked(network.Addr()); c.Remove && why != "" {
@@ -59,7 +61,7 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 	return result, nil
 }
 
-// addBan sets r.Except.
+// addBan checks and adds the ban that r describes. It sets r.Except to the allowed networks that overlap the ban.
 func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	s := n.Snapshot()
 	if why := s.banned.exemptions().conflict(r.Network); why != "" {
@@ -95,15 +97,15 @@ func (n *Node) removeBan(network netip.Prefix, by string) (ban.Change, error) {
 	return change, nil
 }
 
-// banRequest lets a node confirm a command.
+// banRequest asks a node to enforce a ban command and to confirm that it has done so.
 type banRequest struct {
 	Network netip.Prefix `json:"network"`
 	Remove  bool         `json:"remove,omitempty"`
 	Change  ban.Change   `json:"change"`
 }
 
-// confirmBan returns the result of a command on every node, this one first. It uses calls, because a confirmation
-// by gossip would travel from each node to all others.
+// confirmBan returns each node's result for a ban command, this node's first. It calls the nodes directly, because
+// gossip would send every confirmation to every node.
 func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	peers := []api.Peer{{Self: true, State: api.PeerAlive}}
 	peers[0].Name = n.booted.Node.Name
@@ -112,7 +114,7 @@ func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*overrideTimeout)
 	defer cancel()
-	request, _ := json.Marshal(r) // it has no field that can fail
+	request, _ := json.Marshal(r) // these field types cannot fail to marshal
 	all, turns := make([]api.NodeResult, len(peers)), make(chan struct{}, banCallsAtOnce)
 	var calls sync.WaitGroup
 	for i, p := range peers {
@@ -138,7 +140,7 @@ func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	return all
 }
 
-// replyBan handles banTopic.
+// replyBan handles a peer's call on banTopic.
 func (n *Node) replyBan(request []byte) ([]byte, error) {
 	var r banRequest
 	if err := json.Unmarshal(request, &r); err != nil {
@@ -147,7 +149,7 @@ func (n *Node) replyBan(request []byte) ([]byte, error) {
 	return nil, n.enforceBan(context.Background(), r)
 }
 
-// enforceBan returns when the workers and the fast path have a change.
+// enforceBan accepts a ban change and waits until the workers and the fast path enforce it.
 func (n *Node) enforceBan(ctx context.Context, r banRequest) error {
 	if err := n.bans.Accept(r.Change); err != nil {
 		return err
@@ -173,7 +175,7 @@ func (n *Node) enforceBan(ctx context.Context, r banRequest) error {
 	return nil
 }
 
-// runRules bans the sources that the workers report.
+// runRules applies the automatic ban rules to the workers' reports until ctx ends.
 func (n *Node) runRules(ctx context.Context) {
 	var lastEvent time.Time
 	for {

@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
-// exemptions has the sources that a ban must not block.
+// exemptions lists the source networks that a ban must not block.
 type exemptions struct {
 	allowed                  netlist.List
 	nodes, backends, proxies netlist.List
@@ -28,12 +28,12 @@ func newExemptions(c *config.Config, files map[string][]byte, nodes []netip.Addr
 		for _, b := range p.Backends {
 			if a, err := netip.ParseAddrPort(b.Address); err == nil {
 				e.backends = append(e.backends, host(a.Addr()))
-			} else if a, err := netip.ParseAddr(b.Address); err == nil { // of a service
+			} else if a, err := netip.ParseAddr(b.Address); err == nil { // a service's backend has no port
 				e.backends = append(e.backends, host(a))
 			}
 		}
 	}
-	e.proxies, _ = c.Trusted.Networks(files) // the files have passed their checks
+	e.proxies, _ = c.Trusted.Networks(files) // the files were already validated
 	for _, l := range c.Listeners {
 		if l.ProxyProtocol != nil {
 			e.proxies = append(e.proxies, l.ProxyProtocol.From...)
@@ -43,8 +43,8 @@ func newExemptions(c *config.Config, files map[string][]byte, nodes []netip.Addr
 	return e
 }
 
-// conflict returns why a network cannot be banned, or "". It may contain networks of protect.allow, because
-// their longer prefixes decide.
+// conflict returns the reason why a network cannot be banned, or "". A ban may contain a smaller network from
+// protect.allow, because the longer prefix wins. For example, 10.0.0.0/8 can be banned while 10.1.0.0/16 stays allowed.
 func (e *exemptions) conflict(network netip.Prefix) string {
 	if p, ok := e.allowed.Overlapping(network); ok && p.Bits() <= network.Bits() {
 		return fmt.Sprintf("protect.allow has %s", p)
@@ -61,12 +61,12 @@ func (e *exemptions) conflict(network netip.Prefix) string {
 	return ""
 }
 
-// banView is the result of the bans on this node, with its inputs. Each node applies its exemptions whenever they
-// change, so a ban that is older than a backend does not block it either.
+// banView caches which bans are active on this node, together with the inputs that determine this. Each node reapplies
+// its exemptions whenever they change, so even a backend that was added after a ban is not blocked.
 type banView struct {
 	state  *ban.State
 	config *config.Config
-	files  string // digest
+	files  string // digest of the configuration's files
 	nodes  []netip.Addr
 
 	exemptions func() *exemptions // computed at the first use
@@ -95,7 +95,7 @@ func (n *Node) followBans() {
 	}
 }
 
-// activeBans returns the bans with Inactive, and the networks of the others.
+// activeBans returns all bans, with Inactive set where an exemption applies, and the networks of the active bans.
 func activeBans(bans []api.Ban, exempt func() *exemptions) (all []api.Ban, active []netip.Prefix) {
 	all = slices.Clone(bans)
 	for i := range all {

@@ -11,12 +11,11 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// cacheTopic has the address at which a node serves the shared HTTP
-// cache, and counts for the limits of the cluster.
+// cacheTopic carries the address at which each node serves the shared HTTP cache and keeps counters for cluster-wide
+// limits.
 var cacheTopic = gossip.Topic[netip.AddrPort]{Spec: gossip.PeerAddress}
 
-// publishCache publishes whether this node shares its cache or limits. A node that does not publishes
-// nothing.
+// publishCache publishes this node's address if it shares its cache or limits, and withdraws the address otherwise.
 func (n *Node) publishCache(shares bool) {
 	var err error
 	if shares {

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// CommandCanary executes an operator's command for the whole cluster. It returns when the workers
-// of this node and the supervisors of the reachable nodes have the result.
+// CommandCanary executes an operator's canary command for the whole cluster. It returns when the decision has reached
+// this node's workers and the supervisors of all reachable nodes.
 func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) (err error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
@@ -54,7 +54,7 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	return nil
 }
 
-// Unreachable returns the members of the cluster that get no command now, but may serve traffic.
+// Unreachable returns the cluster members that commands cannot reach at present, although they may still serve traffic.
 func (n *Node) Unreachable() (names []string) {
 	if n.o.Cluster == nil {
 		return nil

@@ -31,7 +31,8 @@ func certificateName(c api.Certificate) string {
 	return c.Subject
 }
 
-// certificates returns the certificates of a configuration, in the order of the document. room is their likely number.
+// certificates returns the certificates of c in configuration order. room is the expected count, used to size the
+// result.
 func certificates(c *config.Config, contents map[string][]byte, known map[string]*knownFile, room int) []api.Certificate {
 	all := slices.Grow([]api.Certificate(nil), room)
 	add := func(file string, as api.Certificate) {
@@ -108,11 +109,10 @@ func keyText(key any) string {
 	return fmt.Sprintf("%T", key)
 }
 
-// Certificates returns the certificates of this node, in the order of the document. Do not
-// modify them.
+// Certificates returns this node's certificates in configuration order. Do not modify them.
 func (s *Snapshot) Certificates() []api.Certificate { return s.running.pairs }
 
-// expiring is the remaining time from which a certificate has a note in the status.
+// expiring is how long before its expiry a certificate gets a note in the status.
 const expiring = 7 * 24 * time.Hour
 
 // checkCertificatesEvery is the interval between checks of expiry dates.
@@ -139,7 +139,7 @@ func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []s
 	}
 	for _, c := range r.pairs {
 		switch left := c.NotAfter.Sub(now); {
-		case c.Renewal != nil: // it may live for days only, so a near expiry is normal
+		case c.Renewal != nil: // ACME certificates may last only days, so a near expiry is normal
 			if (left < 0 || c.NotBefore.Sub(now) > clockSkew) && len(problems) < most {
 				problems = append(problems, api.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " + certificateName(c),
 					Text: line(c, "is not valid now: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
@@ -169,8 +169,8 @@ func (r running) howToReplace(cert string) string {
 	return "run `lbctl config put " + files + "`"
 }
 
-// fileSamples returns the number of file reloads, and the earliest expiry date of each listener's
-// certificates from files. Those from a CA may live for days only, and have metrics of their own.
+// fileSamples returns metrics for the number of file reloads and for each listener's earliest certificate expiry. The
+// expiry leaves out ACME certificates, which may last only days and have their own metrics.
 func (lc *Lifecycle) fileSamples(s *Snapshot) []stats.Sample {
 	all := []stats.Sample{
 		{Name: "lbd_file_renewals_total", Labels: []string{"result", "applied"}, Value: float64(lc.fileReloads.applied.Load())},

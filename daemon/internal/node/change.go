@@ -21,31 +21,32 @@ import (
 // applyTime bounds how long the workers may take to build a configuration.
 const applyTime = time.Minute
 
-// edit is a requested change.
+// edit is a requested configuration change, with the flags that control how it is checked and applied.
 type edit struct {
 	api.ChangeOptions
-	action       string // for the history: reload, apply…
-	confirmable  bool   // it supports confirmation
-	endsTrial    bool   // it ends a pending confirmation
-	mustMatch    bool   // reject it if it changes what the node serves
-	entire       bool   // reject it unless all of the file takes effect
-	follows      bool   // it applies a revision of the cluster
-	alone        bool   // it changes the objects without a store
-	adopts       bool   // it moves the objects from the file to the shared configuration
-	replaces     bool   // it needs nothing of the shared configuration before it
-	decided      bool   // it only carries out what was accepted before, such as a revert, so it needs no review
-	onlyBackends bool   // it can change nothing else, so the review is short
-	command      string // identifies the edit if its request is repeated; "": action
+	action       string // shown in the history, such as "reload" or "apply"
+	confirmable  bool   // supports --confirm
+	endsTrial    bool   // ends a pending confirmation
+	mustMatch    bool   // reject the edit if it changes what the node serves
+	entire       bool   // reject the edit unless the whole file takes effect
+	follows      bool   // applies a revision that the cluster has committed
+	alone        bool   // changes the objects without a store
+	adopts       bool   // moves the objects from the file to the shared configuration
+	replaces     bool   // does not depend on the previous shared configuration
+	decided      bool   // carries out an earlier decision, such as a revert, so needs no review
+	onlyBackends bool   // can change only backends, so a short review is enough
+	command      string // identifies the edit when a request is retried; defaults to action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error
-	// rehearsed, if set, receives the result of a dry run that changes the shared configuration, and its Revision.Adoption.
+	// rehearsed, if set, is called after a dry run that changes the shared configuration. It receives the resulting
+	// configuration and its Revision.Adoption.
 	rehearsed func(then running, adoption uint64)
 	// next returns the new text, given the running configuration.
 	next func(running) (source, error)
 }
 
-// boot applies the first configuration. If its text is unchanged, it keeps its generation,
-// which adopted workers already serve. It refuses no harm, because not to start would be worse.
+// boot applies the first configuration. If the text is unchanged, the generation stays the same, because adopted
+// workers already serve it. boot never rejects a configuration as harmful, because failing to start would be worse.
 func (lc *Lifecycle) boot(ctx context.Context) error {
 	first := lc.current()
 	lastGood := first.withContents(running{}, lc.lastGoodFiles())
@@ -120,7 +121,7 @@ func (lc *Lifecycle) record(r running, e edit) datadir.Record {
 	}
 }
 
-// apply sends a configuration to the workers. Without persist, the workers only build it.
+// apply sends a configuration to the workers. If persist is nil, they build it but do not switch to it.
 func (lc *Lifecycle) apply(ctx context.Context, r running, persist func() error) ([]api.BuildResult, error) {
 	// A change is completed or undone even if the client disconnects.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime+2*config.BuildTime(r.workerText, r.contents))
@@ -158,7 +159,7 @@ func buildResult(worker string, pid int, took time.Duration, err error) api.Buil
 	return r
 }
 
-// change executes an edit of the objects. In a cluster the store orders it.
+// change executes an edit of the objects. In a cluster the edit goes through the store, which orders concurrent edits.
 func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, error) {
 	if err := lc.origin.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
@@ -169,12 +170,11 @@ func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, erro
 	return lc.changeHere(ctx, e)
 }
 
-// isAlone reports whether the node orders its edits by itself.
+// isAlone reports whether the node applies edits by itself, without a store.
 func (lc *Lifecycle) isAlone() bool { return lc.replica == nil || lc.replica.Alone() }
 
-// changeHere reads the text, validates it, reads the files, lets the workers build it,
-// saves it and switches. An error before the switch leaves the running generation
-// unchanged.
+// changeHere applies an edit on this node. It reads and validates the text, reads the files, has the workers build the
+// configuration, saves it and switches to it. An error before the switch leaves the running generation unchanged.
 func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
 	if err := lc.origin.checkEditable(); err != nil && e.action != reloadAction {
 		return api.ChangeResult{}, err
@@ -217,7 +217,7 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 	}
 	then.generation = lc.next(now.generation)
 	if e.alone && (!bytes.Equal(then.objects, now.objects) || then.owner != now.owner || then.shared.ID() != now.shared.ID()) {
-		// For the day when the node shares its document, as revision 1.
+		// Record the generation in case the node later shares this configuration as revision 1.
 		then.revision = state.Revision{Inherited: then.generation, Adoption: min(now.revision.Adoption, 1)}
 		if e.adopts && lc.replica != nil {
 			then.revision.Adoption = 1
@@ -229,10 +229,11 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 	return done, err
 }
 
-// followRunning ends the discovery of sources that only a rejected configuration has.
+// followRunning limits discovery to the running configuration's sources, which stops any that a rejected edit had
+// added.
 func (lc *Lifecycle) followRunning() { lc.follow(lc.current().listed) }
 
-// preview returns the configuration of an edit, and its differences from now.
+// preview returns the configuration that an edit would produce, and how it differs from now.
 func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running, api.ChangeResult, error) {
 	then, err := lc.build(ctx, now, e)
 	if err != nil {
@@ -257,7 +258,7 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 	return then, done, nil
 }
 
-// finish switches to the configuration of a preview, and completes its result.
+// finish switches to a configuration that preview returned, and fills in the rest of the result.
 func (lc *Lifecycle) finish(ctx context.Context, then running, e edit, done api.ChangeResult) (api.ChangeResult, error) {
 	var err error
 	if done.Workers, err = lc.switchTo(ctx, then, e); err != nil {
@@ -265,13 +266,14 @@ func (lc *Lifecycle) finish(ctx context.Context, then running, e edit, done api.
 	}
 	done.Generation, done.Changed, done.Trial = then.name(), true, then.shownTrial()
 	lc.log.Info("configuration changed", "generation", then.name(), "action", e.action, "by", e.By, "differences", len(done.Changes))
-	if committed := e.follows || e.commit != nil && then.trial == nil; lc.replica != nil && !committed { // its watch reports a commit
+	// After a commit, the store's watch wakes the replica.
+	if committed := e.follows || e.commit != nil && then.trial == nil; lc.replica != nil && !committed {
 		lc.replica.Wake()
 	}
 	return done, nil
 }
 
-// differs rejects an edit that must not change what the node serves.
+// differs returns the error for a mustMatch edit that would change what the node serves.
 func differs(now running, changes []api.Difference) error {
 	var some []string
 	for _, c := range changes {
@@ -283,9 +285,9 @@ func differs(now running, changes []api.Difference) error {
 	return err
 }
 
-// build returns the configuration of an edit, or an error.
+// build parses and validates the configuration that an edit produces, and reads its files.
 func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then running, err error) {
-	inUse := lc.host.Snapshot().Generation // now is newer if the node lags
+	inUse := lc.host.Snapshot().Generation // older than now if this node lags behind the cluster
 	then = running{since: lc.now()}
 	if then.source, err = e.next(now); err != nil {
 		return then, err
@@ -299,7 +301,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	if err := then.checkComplete(now); err != nil {
 		return then, err
 	}
-	if e.action == reloadAction && lc.origin.CheckKeys != nil { // the next start reads the file, and would fail
+	if e.action == reloadAction && lc.origin.CheckKeys != nil { // otherwise the next start would fail on this file
 		if err := then.listed.CheckKeyFile(Reader(then.file), lc.origin.CheckKeys); err != nil {
 			return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 		}
@@ -316,11 +318,11 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	}
 	last := lc.current() // now may name files that this node has not read
 	sameSet := then.shared == last.shared && len(then.sent) == 0
-	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile // such a diff predicts a reload
+	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile // this diff previews a reload
 	switch {
 	case !rereads && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed):
 		then = lc.withFilesOf(then, last)
-	case rereads && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner: // the review judges all files
+	case rereads && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner: // the review will check all files
 		then = lc.readFiles(then, last, nil)
 	default:
 		then, _ = lc.withFiles(then, last)
@@ -338,8 +340,8 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	return then, nil
 }
 
-// switchTo lets the workers build a configuration, saves it, and makes it the running one.
-// The running generation is not saved again.
+// switchTo has the workers build a configuration, saves it, and makes it the running one. It skips the save if the
+// generation is unchanged.
 func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.BuildResult, error) {
 	now := lc.current()
 	var unsaved error
@@ -358,8 +360,9 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		if unsaved != nil {
 			return unsaved
 		}
-		// The supervisor changes its sockets only from here on, so a failover waits for no build, store or disk. The lock
-		// lasts until run uses the new configuration, because the new sockets must not be steered by the VIPs of the old one.
+		// The supervisor changes its sockets only after this point, so the steering lock is taken this late: a failover
+		// then never waits for a build, the store or the disk. The lock is held until run uses the new configuration,
+		// because the new sockets must not be steered with the old configuration's VIPs.
 		release = lc.host.holdSteering()
 		return nil
 	})
@@ -410,8 +413,8 @@ func (e edit) event(then running) lb.Event {
 	return lb.Event{Kind: kind, Subject: then.name().String(), Detail: e.action + " by " + e.By}
 }
 
-// rejected records a failed edit. The status shows only the error of the file, because the
-// sender of any other edit received the error.
+// rejected records a failed edit. Only a failed reload appears in the status, because for any other edit the client has
+// received the error.
 func (lc *Lifecycle) rejected(e edit, err error) {
 	if e.follows {
 		return // the status shows it as drift

@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Bounds of a trial.
+// A trial is the period in which a change made with --confirm must be confirmed, or else lbd reverts it.
 const (
 	minTrial   = time.Second
 	maxTrial   = 24 * time.Hour
@@ -22,7 +22,8 @@ const (
 // trialOver reports whether the time to confirm a change has passed.
 func trialOver(t *api.Trial, now time.Time) bool { return t != nil && !now.Before(t.Until) }
 
-// newTrial returns the trial of an edit, or rejects the edit.
+// newTrial returns the trial that applies after an edit, or nil if there is none. It returns an error if another trial
+// blocks the edit or --confirm is invalid.
 func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	switch {
 	case now.trial == nil && e.Confirm == 0, e.endsTrial:
@@ -79,8 +80,8 @@ func checkConfirmation(a api.ChangeOptions, now running) error {
 	return fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.name())
 }
 
-// confirmShared commits the change that only this node runs. The node then applies the revision like every other
-// node, which ends the trial.
+// confirmShared commits to the store the change that so far runs only on this node. The node then applies the new
+// revision like every other node, which ends the trial.
 func (lc *Lifecycle) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	now := lc.current()
 	q := sharedconfig.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
@@ -109,7 +110,7 @@ func (lc *Lifecycle) confirmShared(ctx context.Context, a api.ChangeOptions) (ap
 type reversion struct {
 	running bool
 	next    time.Time // earliest start of the next attempt
-	err     error     // of the last one
+	err     error     // why the last attempt failed, or nil
 }
 
 // begin reports whether an attempt may start. If so, the caller must call end.
@@ -125,7 +126,7 @@ func (r *reversion) end(now time.Time, err error) {
 	*r = reversion{next: now.Add(revertTime), err: err}
 }
 
-// tickTrial reverts an unconfirmed change, outside the loop, when its time is over.
+// tickTrial reverts an unconfirmed change once its deadline has passed. The revert runs in its own goroutine.
 func (lc *Lifecycle) tickTrial() {
 	now := lc.now()
 	if !trialOver(lc.current().trial, now) || !lc.reversion.begin(now) {
@@ -170,7 +171,7 @@ func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 	return s, nil
 }
 
-// with returns the source with the objects of a record.
+// with returns s with its objects replaced by those saved in r.
 func (s source) with(r datadir.Record) source {
 	s.owner, s.objects = datadir.OwnedDocument, []byte(r.Objects)
 	if r.Owner == datadir.OwnedFile {

@@ -16,27 +16,28 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// knownFile has what the next configuration need not compute again while a file is unchanged.
+// knownFile caches what was derived from a file, so that later configurations can reuse it while the file is unchanged.
 type knownFile struct {
 	content     []byte
-	digest      [sha256.Size]byte // of name and content
-	leaf        *api.Certificate  // its first certificate, or nil
-	serverNames []string          // for which the workers select that certificate
+	digest      [sha256.Size]byte // covers the name and the content
+	leaf        *api.Certificate  // the file's first certificate, or nil
+	serverNames []string          // the names for which workers select leaf
 }
 
-// stableAfter is the age from which the stamp of a file identifies its content. Until then, another write
-// may get the same time.
+// stableAfter is how old a file must be before its stamp is trusted to identify the content. A newer file could be
+// written again with the same timestamp.
 const stableAfter = 2 * time.Second
 
-// withFiles returns r with the contents of its files. A file that cannot be read, is invalid or would do harm keeps the
-// content that it has in last, and badFiles says why. refused reports the last case, whose verdict can change with time.
+// withFiles returns r with the contents of its files. A file that is unreadable, invalid or harmful keeps its content
+// from last, and badFiles says why. refused is true if a file was rejected as harmful, a verdict that can change as
+// time passes.
 func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 	then := lc.readFiles(r, last, nil)
 	if then.files == last.files {
 		return then, false
 	}
 	if harmful := harmfulFiles(last, then, lc.now()); len(harmful) > 0 {
-		maps.DeleteFunc(harmful, func(name, _ string) bool { return last.contents[name] == nil }) // there is nothing to keep
+		maps.DeleteFunc(harmful, func(name, _ string) bool { return last.contents[name] == nil }) // there is no previous content to keep
 		if kept := lc.readFiles(r, last, harmful); kept.listed.HasFiles(kept.contents) {
 			return kept, len(harmful) > 0
 		}
@@ -44,7 +45,8 @@ func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 	return then, false
 }
 
-// readFiles is withFiles for a given set of refused files. It reads only the files that have changed since last.
+// readFiles does the work of withFiles, given the files to reject and the reason for each. It reads only files that
+// have changed since last.
 func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) running {
 	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
 	fresh := map[string][]byte{}
@@ -68,7 +70,8 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 			return nil, errNotSent
 		}
 		s := stampOf(PathOf(r.file, name))
-		// The files of /proc have no size, and a listing also depends on subdirectories.
+		// Stamps cannot be trusted for files in /proc, which report size 0, or for directory listings, which also
+		// depend on subdirectories.
 		if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
 			if r.stamps[name] = s; s == last.stamps[name] {
 				return last.contents[name], nil
@@ -87,8 +90,9 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 	return lc.withContents(r, last, contents)
 }
 
-// canDoWithout reports whether an edit may proceed although r has bad files. That is so if they are on this node's disk and
-// have a previous content, because a failed download must not block other edits. What a client has sent must be in force.
+// canDoWithout reports whether an edit may proceed although r has bad files. It may if the bad files are on this node's
+// disk and their previous content is available, because a failed download must not block unrelated edits. A file that a
+// client sent with the edit must always take effect.
 func (r running) canDoWithout(last running) bool {
 	if !r.listed.HasFiles(r.contents) {
 		return false
@@ -106,7 +110,7 @@ func (r running) canDoWithout(last running) bool {
 	return true
 }
 
-// listingOf returns the content of a directory, and nil for a file.
+// listingOf returns the listing in f if name is a certificate directory, and nil for a plain file.
 func listingOf(name string, f api.File) []byte {
 	if certfile.IsName(name) {
 		return f.Content
@@ -114,7 +118,8 @@ func listingOf(name string, f api.File) []byte {
 	return nil
 }
 
-// withFilesOf is withFiles for a configuration that names the same files as last. It leaves changed ones to runFiles.
+// withFilesOf replaces withFiles when r names the same files as last. It reuses the contents in last, and leaves it to
+// runFiles to notice changed files.
 func (lc *Lifecycle) withFilesOf(r, last running) running {
 	contents := maps.Clone(last.contents)
 	maps.DeleteFunc(contents, func(name string, _ []byte) bool { return config.IsObtained(name) })
@@ -130,10 +135,11 @@ func (lc *Lifecycle) withContents(r, last running, contents map[string][]byte) r
 	return r.withContents(last, contents)
 }
 
-// withContents derives all that depends on the contents of the files. It takes from last what is unchanged.
+// withContents sets the file contents and recomputes everything derived from them, reusing results from last for
+// unchanged files.
 func (r running) withContents(last running, contents map[string][]byte) running {
 	r.contents, r.known = contents, make(map[string]*knownFile, len(contents))
-	var sum [sha256.Size]byte // independent of the order
+	var sum [sha256.Size]byte // XOR makes it independent of map order
 	for name, content := range contents {
 		f := last.known[name]
 		if f == nil || !bytes.Equal(f.content, content) {
@@ -144,7 +150,7 @@ func (r running) withContents(last running, contents map[string][]byte) running 
 	}
 	r.files = hex.EncodeToString(sum[:])
 	_, lists := r.listed.Protect.Blocks()
-	r.blocked, _ = last.blocked.Of(lists, contents) // ReadFiles has reported missing and invalid ones
+	r.blocked, _ = last.blocked.Of(lists, contents) // ReadFiles has already reported missing or invalid lists
 	r.onDisk = r.filesOnDisk()
 	r.parts = r.ownParts(last)
 	r.pairs = certificates(r.listed, r.contents, r.known, len(last.pairs))

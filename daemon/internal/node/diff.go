@@ -18,7 +18,7 @@ func (lc *Lifecycle) differences(old, then running) []api.Difference {
 		return nil
 	}
 	loads := map[lb.BackendID]stats.BackendLoad{}
-	if slices.ContainsFunc(changes, removesBackend) { // the counters of 10 000 backends cost as much as the change
+	if slices.ContainsFunc(changes, removesBackend) { // reading 10 000 backends' counters costs as much as the change itself
 		for _, l := range lc.host.Stats().Backends {
 			loads[l.ID] = l
 		}
@@ -35,7 +35,7 @@ func (lc *Lifecycle) differences(old, then running) []api.Difference {
 
 func removesBackend(c config.Change) bool { return c.Kind == config.Removed && c.Backend != nil }
 
-// breaks returns the effect of a change on clients.
+// breaks describes how a change would disrupt clients, or returns "".
 func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
 	if !removesBackend(c) {
 		return ""

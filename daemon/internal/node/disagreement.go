@@ -16,28 +16,30 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// Nodes compare what they read from their own disks by digests in their ConfigStatus. The status names a difference at once,
-// as a note. It becomes a problem when no node has changed for deployTime, so that a rolling deploy raises none.
+// Each node publishes, in its ConfigStatus, digests of the configuration that it read from its own disk. A difference
+// between nodes appears in the status at once, as a note. It becomes a problem only when no digest has changed for
+// deployTime, so a rolling deploy raises no problem.
 const (
 	deployTime    = 2 * time.Minute
-	maxNamedParts = 16 // of one kind, such as pools; more have one digest together
+	maxNamedParts = 16 // per kind, such as pools; above this they share one digest
 )
 
-// Names of parts. Those of objects are their paths.
+// These are special keys of ConfigStatus.Parts. An object's key is its configuration path.
 const (
 	sourcePart = "source" // its value is a datadir.Owner
 	filePart   = "files"  // files.NAME
 )
 
-// disagreement has the differences between this node and its peers. Owned by run.
+// disagreement tracks how this node's configuration differs from its peers'. Owned by run.
 type disagreement struct {
-	lines   []string
-	digests string    // of the nodes in lines, and of this one
-	since   time.Time // of digests
-	lasting bool      // since deployTime
+	lines []string
+	// digests concatenates the digests of this node and of the nodes named in lines.
+	digests string
+	since   time.Time // when digests last changed
+	lasting bool      // digests has not changed for deployTime
 }
 
-// ownParts returns the digests of all that r has from the disk of its node, or nil if it serves nothing.
+// ownParts returns digests of everything that r read from this node's disk, or nil if the node serves nothing.
 func (r *running) ownParts(last running) map[string]string {
 	if r.listed.Cluster == nil || !r.listens() {
 		return nil
@@ -57,7 +59,7 @@ func (r *running) ownParts(last running) map[string]string {
 		}
 	}
 	for _, p := range r.listed.Pools {
-		if p.TLS != nil { // each node may have its own identity towards backends
+		if p.TLS != nil { // each node may present its own client certificate to backends
 			delete(all, filePart+"."+p.TLS.Cert)
 			delete(all, filePart+"."+p.TLS.Key)
 		}
@@ -67,7 +69,7 @@ func (r *running) ownParts(last running) map[string]string {
 	return parts
 }
 
-// abridged bounds the number and the size of digests, for gossip.
+// abridged shortens the digests and limits their number, so that they fit into gossip.
 func abridged(all map[string][sha256.Size]byte) map[string]string {
 	counts, sums := map[string]int{}, map[string][sha256.Size]byte{}
 	for path := range all {
@@ -93,7 +95,7 @@ func kindOf(path string) string {
 	return kind
 }
 
-// DiffersFrom returns the parts of the configuration that two nodes read from their disks, and that differ.
+// DiffersFrom compares the configuration that two nodes read from their own disks, and returns the parts that differ.
 func (s ConfigStatus) DiffersFrom(o ConfigStatus) (paths []string) {
 	switch {
 	case s.Parts == nil || o.Parts == nil:
@@ -101,7 +103,7 @@ func (s ConfigStatus) DiffersFrom(o ConfigStatus) (paths []string) {
 	case s.Owner != o.Owner:
 		return []string{sourcePart}
 	}
-	sameText := s.Owner == datadir.OwnedFile && s.Objects == o.Objects // two versions of lbd may have other defaults
+	sameText := s.Owner == datadir.OwnedFile && s.Objects == o.Objects // two versions of lbd may apply different defaults to the same text
 	for _, parts := range []map[string]string{s.Parts, o.Parts} {
 		for path := range parts {
 			if s.Parts[path] != o.Parts[path] && (!sameText || kindOf(path) == filePart) {

@@ -16,22 +16,22 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// Parameters for the use of discovered backends.
+// These intervals pace how discovered backends are applied.
 const (
-	firstAnswer = 2 * time.Second // for a new source to respond, before a change proceeds without it
-	refindEvery = time.Second     // minimum between two updates
-	refindAgain = 5 * time.Second // after the workers rejected an update
+	firstAnswer = 2 * time.Second // how long a change waits for a new source's first response
+	refindEvery = time.Second     // minimum time between two updates
+	refindAgain = 5 * time.Second // retry delay after the workers rejected an update
 )
 
-// discoveryState is the state of the update with discovered backends. Owned by run.
+// discoveryState tracks the updates that send newly discovered backends to the workers. Owned by run.
 type discoveryState struct {
 	due   bool // a source may have new results
 	busy  bool // an update is in progress
 	after time.Time
-	err   error // error of the last update
+	err   error // nil if the last update succeeded
 }
 
-// sources returns the sources of a configuration, each once.
+// sources returns the discovery sources of all pools in c, without duplicates.
 func sources(c *config.Config) []config.Discovery {
 	var all []config.Discovery
 	seen := map[string]bool{}
@@ -45,7 +45,7 @@ func sources(c *config.Config) []config.Discovery {
 	return all
 }
 
-// follow sets the sources of the discovery.
+// follow makes discovery watch exactly the sources that c uses.
 func (lc *Lifecycle) follow(c *config.Config) {
 	if lc.finder != nil {
 		lc.finder.Follow(sources(c))
@@ -73,11 +73,12 @@ func (lc *Lifecycle) find(ctx context.Context, r *running) {
 // merge adds the last good results of the sources to the configuration.
 func (lc *Lifecycle) merge(r *running) {
 	found := map[string][]config.Backend{}
-	sources := lc.finder.Sources() // before the results, so that a name that resolves meanwhile is not passed over
+	sources := lc.finder.Sources() // read before the results, so that a name resolved in between is not missed
 	for _, p := range r.listed.Pools {
 		backends := withoutGoneNames(p, discovered.Collect(p, lc.finder.Found), sources)
 		for _, name := range unansweredNames(p, sources) {
-			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) { // it may have a saved result
+			// A result saved by an earlier process may already cover it.
+			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) {
 				backends = append(backends, discovered.Unanswered(name))
 			}
 		}
@@ -98,8 +99,9 @@ func (n *Node) RefreshNames(pool string) {
 	}
 }
 
-// withoutGoneNames removes the addresses of host names that no longer exist, since another application may get them.
-// A fault of DNS must neither empty a pool nor replace a writer, so they stay in these cases.
+// withoutGoneNames removes the addresses of host names that no longer exist, because those addresses may be reassigned
+// to another application. There are two exceptions, in case DNS itself is at fault: it never empties a pool, and it
+// leaves pools with balance: first alone, so that writes do not move to another backend.
 func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.SourceStatus) []config.Backend {
 	if p.Names == nil || p.OneAtATime() {
 		return found
@@ -111,7 +113,7 @@ func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.Sour
 	return rest
 }
 
-// statusOfName returns the state of the lookups of a host name, or zero. sources is sorted by name.
+// statusOfName returns the lookup status of a host name, or the zero value. sources must be sorted by name.
 func statusOfName(name string, sources []api.SourceStatus) api.SourceStatus {
 	i, known := slices.BinarySearchFunc(sources, config.Discovery{DNS: name}.String(),
 		func(s api.SourceStatus, name string) int { return strings.Compare(s.Name, name) })
@@ -121,8 +123,8 @@ func statusOfName(name string, sources []api.SourceStatus) api.SourceStatus {
 	return sources[i]
 }
 
-// unansweredNames returns the host names of a pool with balance: first that have never had an address, and of which no server
-// has said that they have none. sources is sorted by name.
+// unansweredNames returns the host names whose lookups have never been answered, neither with an address nor with "no
+// such name". It considers only pools with balance: first. sources must be sorted by name.
 func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string) {
 	if !p.OneAtATime() {
 		return nil
@@ -135,7 +137,8 @@ func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string
 	return names
 }
 
-// unansweredProblems reports the pools that omit backends because of unansweredNames.
+// unansweredProblems reports the pools that skip their later backends because an earlier name is unanswered; see
+// unansweredNames.
 func unansweredProblems(s *Snapshot) (all []api.Problem) {
 	for _, p := range s.Config.Pools {
 		if names := unansweredNames(p, s.Sources); names != nil && s.Serving && len(all) < words.MaxNamed {
@@ -147,7 +150,7 @@ func unansweredProblems(s *Snapshot) (all []api.Problem) {
 	return all
 }
 
-// discovered returns the channel of changes; nil without a discovery.
+// discovered returns the channel that signals discovery changes, or nil if there is no Discovery.
 func (n *Node) discovered() <-chan struct{} {
 	if n.o.Discovery == nil {
 		return nil
@@ -155,8 +158,8 @@ func (n *Node) discovered() <-chan struct{} {
 	return n.o.Discovery.Changed()
 }
 
-// tickDiscovery starts an update with new results, outside the loop, one at a time and at
-// most every refindEvery.
+// tickDiscovery applies new discovery results in a separate goroutine. Updates run one at a time, at least refindEvery
+// apart.
 func (lc *Lifecycle) tickDiscovery() {
 	f := &lc.discovery
 	now := lc.now()
@@ -175,8 +178,8 @@ func (lc *Lifecycle) tickDiscovery() {
 	})
 }
 
-// applyDiscovered sends the running configuration with the newest results to the workers.
-// Its document and generation do not change.
+// applyDiscovered sends the workers the running configuration with the newest discovery results. The configuration text
+// and the generation do not change.
 func (lc *Lifecycle) applyDiscovered() error {
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
@@ -221,10 +224,10 @@ func (lc *Lifecycle) saveDiscovered(c *config.Config) {
 	lc.keptFound = all
 }
 
-// maxFoundEvents bounds the events of one update.
+// maxFoundEvents limits how many events one discovery update records.
 const maxFoundEvents = 20
 
-// foundEvents returns an event for each added or removed backend.
+// foundEvents returns one event for each pool whose discovered backends changed, naming those added and removed.
 func foundEvents(old, then *config.Config) []lb.Event {
 	var all []lb.Event
 	for _, p := range then.Pools {
@@ -270,7 +273,7 @@ func missingFrom(a, b *config.Pool) []string {
 	return all
 }
 
-// sourceProblems reports the failing sources, the backends that are used instead, and skipped entries.
+// sourceProblems reports failing discovery sources, what lbd uses in their place, and unusable records that it skipped.
 func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 	var out []api.Problem
 	for _, s := range all {

@@ -10,20 +10,20 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// diskAgain is the interval of write tests after a failed write.
+// diskAgain is the interval between test writes after a write has failed.
 const diskAgain = 5 * time.Second
 
-// diskState is the state of data_dir as the loop knows it. Owned by run.
+// diskState tracks whether data_dir accepts writes. Owned by run.
 type diskState struct {
-	err    error // error of the last failed write; nil: it succeeded
+	err    error // nil if the last write succeeded
 	trying bool
 	after  time.Time // time of the next test
 }
 
-// minFree is the space that a change of the configuration needs at least, in bytes.
+// minFree is the minimum free space that a configuration change needs, in bytes.
 const minFree = 64 << 10
 
-// FullDisk returns a problem if data_dir has no space, before a write has failed.
+// FullDisk returns a problem if the disk that holds data_dir is full, even though no write has failed yet.
 func (n *Node) FullDisk() []api.Problem {
 	var fs unix.Statfs_t
 	if unix.Statfs(n.dataDir.Path, &fs) != nil || fs.Blocks == 0 || fs.Bavail*uint64(fs.Bsize) >= minFree ||
@@ -33,8 +33,7 @@ func (n *Node) FullDisk() []api.Problem {
 	return []api.Problem{{Subject: "data_dir", Text: "is on a full disk, so changes cannot be saved", Do: "free space: df " + n.dataDir.Path}}
 }
 
-// unwritten records an error of data_dir. The status reports it until a write or a test
-// succeeds.
+// unwritten records a failed write to data_dir. The status reports it until a later write or test write succeeds.
 func (n *Node) unwritten(err error) {
 	n.doUnlessStopped(func() { n.disk.err, n.disk.after = err, n.o.Now().Add(diskAgain) })
 }
@@ -58,7 +57,7 @@ func (n *Node) tickDisk() {
 	})
 }
 
-// writable tests whether data_dir accepts writes, and locks it if the start could not.
+// writable tests whether data_dir accepts writes. It also takes the lock on data_dir if that failed at startup.
 func (s *State) writable() error {
 	if s.lock == nil {
 		if err := s.lockDir(); err != nil {
@@ -74,8 +73,9 @@ func (s *State) writable() error {
 // diskPatience is how long a test write may take before the disk counts as hanging.
 const diskPatience = 10 * time.Second
 
-// CheckDisk returns an error if data_dir hangs. A supervisor must not be replaced then, because it stops steering
-// before it waits for its last writes. A write that fails delays nothing.
+// CheckDisk returns an error if writes to data_dir hang. The supervisor must not be replaced in that state, because it
+// stops steering packets and then waits for its last writes. A write that fails promptly is harmless here, because it
+// delays nothing.
 func (n *Node) CheckDisk() error {
 	hangs := fail(NotReady, "check the disk, then repeat the command", "a write to %s has not ended after %v, so nothing was changed", n.dataDir.Path, diskPatience)
 	for end := time.Now().Add(diskPatience); !n.diskTests.TryLock(); time.Sleep(diskPatience / 100) {

@@ -12,13 +12,14 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// With a shared configuration, the copy of a file on a node's disk has no effect. If it differs, either someone has edited it
-// and expects an effect, or `lbctl config put` on another node has left it behind. lbd does not guess which from the time of
-// the file. It names every such copy, and raises a problem only if it has seen the edit, or if the copy is a renewal.
+// With a shared configuration, the copy of a file on a node's disk has no effect. If the copy differs from the shared
+// file, either someone has edited it and expects an effect, or `lbctl config put` on another node has made it stale.
+// lbd does not guess which from the modification time. The status lists every such copy, but raises a problem only if
+// lbd saw the edit happen, or if the copy is a renewal of the shared certificate.
 
 const diskCopyHint = "run `lbctl config put FILE...` to use the files of this node on all nodes, or remove them"
 
-// diskCopies is the result of comparing a set with the disk.
+// diskCopies is the result of comparing the shared files with their copies on this node's disk.
 type diskCopies struct {
 	set       *sharedfiles.Set
 	differing map[string]diskCopy
@@ -26,10 +27,10 @@ type diskCopies struct {
 
 type diskCopy struct {
 	digest [sha256.Size]byte
-	isNew  bool // it has changed while the shared content has not, or it renews that content
+	isNew  bool // the copy changed while the shared file did not, or is a renewal of it
 }
 
-// compareDisk reads the copies. last is the previous result, or zero.
+// compareDisk compares each shared file with its copy on disk. last is the previous result, or the zero value.
 func (r running) compareDisk(last diskCopies) diskCopies {
 	found, read := diskCopies{r.shared, map[string]diskCopy{}}, Reader(r.file)
 	superseded := map[string]bool{}

@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Actions whose edits some steps treat in their own way.
+// Some steps of a change treat edits with these actions specially.
 const (
 	reloadAction = "reload"
 	adoptAction  = "adopt"
@@ -26,12 +26,12 @@ const (
 	diffAction   = "diff"
 )
 
-// ownedByFile is the error of every edit of objects while the file owns them.
+// ownedByFile returns the error for an attempt to edit objects that the configuration file owns.
 func ownedByFile(file string) error {
 	return fail(OwnedByFile, "", "listeners, routes, pools and services are configured in %s; edit the file and run `lbctl config reload`, or run `lbctl config adopt` to change them with lbctl", file)
 }
 
-// readSettings reads the file for a configuration whose objects will have this owner.
+// readSettings rereads the configuration file. owner says who will own the objects afterwards.
 func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, error) {
 	text, err := lc.origin.readFor(owner)
 	if err != nil {
@@ -43,7 +43,8 @@ func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, err
 	return text, nil
 }
 
-// withOtherErrors adds to an error of Origin.Read those of its text, except on the lines whose variable is not set.
+// withOtherErrors extends an Origin.Read error about unset variables with the other errors in the text, so that the
+// operator sees them all at once. It skips lines that already have an error.
 func withOtherErrors(unread error, text []byte, o config.Options) error {
 	var all, more config.Errors
 	if !errors.As(unread, &all) || slices.ContainsFunc(all, func(e *config.Error) bool { return e.Code != config.CodeVariable }) {
@@ -58,7 +59,7 @@ func withOtherErrors(unread error, text []byte, o config.Options) error {
 	return config.Errors(slices.SortedStableFunc(slices.Values(slices.Concat(all, more)), byLine))
 }
 
-// NotBlank rejects an empty file, because a failed write is more likely than intent.
+// NotBlank rejects an empty file, which is more likely the result of a failed write than intended.
 func NotBlank(file string, text []byte) error {
 	if len(bytes.TrimSpace(text)) > 0 {
 		return nil
@@ -66,8 +67,7 @@ func NotBlank(file string, text []byte) error {
 	return fmt.Errorf("%s is empty; write `listeners: {}` if that is intended", file)
 }
 
-// Silent reports whether a configuration has neither listeners nor services, not even an
-// explicit empty list. A truncated file looks like that.
+// LooksTruncated reports whether a configuration has neither listeners nor services, not even an explicit empty list.
 func Silent(c *config.Config) bool { return c.Listeners == nil && c.Services == nil }
 
 // checkComplete rejects a file that would silently close all listeners.
@@ -80,7 +80,7 @@ func (r running) checkComplete(now running) error {
 		"%s has neither listeners nor services, but %d are running. %s", r.file, serving, unchanged(now.name()))
 }
 
-// Apply replaces the objects of the document.
+// Apply replaces the objects of the shared configuration.
 func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
 	d, whole, err := lc.splitOwnFile(d)
 	if err != nil {
@@ -97,7 +97,7 @@ func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions
 		}})
 }
 
-// withDraft returns the source with another document.
+// withDraft returns s with the draft's text and files as its shared configuration.
 func (s source) withDraft(d api.Draft) source {
 	s.owner, s.objects, s.edited = datadir.OwnedDocument, d.Text, d.Name
 	return s.withSent(d.Files)
@@ -124,10 +124,10 @@ func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, e
 	return api.ChangeResult{Generation: lc.host.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Upgrade: done.Upgrade}, err
 }
 
-// Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If
-// the cluster has a document, they use that one instead.
+// Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If the
+// cluster already has a shared configuration, the nodes use that instead.
 func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
-	if err := lc.checkAdoption(); err != nil { // before it creates a store
+	if err := lc.checkAdoption(); err != nil { // check early, before a store is created
 		return api.ChangeResult{}, err
 	}
 	return lc.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, decided: true, next: func(now running) (source, error) {
@@ -138,8 +138,8 @@ func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.Change
 	}})
 }
 
-// checkAdoption rejects the file of a witness or of a new node as the document, because that would close the
-// listeners of all other nodes.
+// checkAdoption refuses to adopt a file without listeners or services, as on a witness or a new node, because that
+// would close the listeners on all other nodes.
 func (lc *Lifecycle) checkAdoption() error {
 	s := lc.host.Snapshot()
 	if s.running.owner != datadir.OwnedFile || s.running.listens() || lc.peerHoldsDocument() {
@@ -160,9 +160,8 @@ func (lc *Lifecycle) peerHoldsDocument() bool {
 	return slices.ContainsFunc(lc.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
 }
 
-// Release returns the objects to the file, with its current text. Unless discard is set,
-// the file must match the running configuration, because changes that only the document has
-// would be lost.
+// Release makes the configuration file own the objects again, using its current text. Unless discard is set, the file
+// must match the running configuration, because changes made only in the shared configuration would be lost.
 func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedFile {
@@ -175,17 +174,16 @@ func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOpti
 	}})
 }
 
-// EditBackend changes one backend in the text of the document, and keeps the rest of the
-// text.
+// EditBackend changes one backend in the text of the shared configuration, and preserves the rest of the text.
 func (lc *Lifecycle) EditBackend(ctx context.Context, b api.BackendEdit, a api.ChangeOptions) (api.ChangeResult, error) {
 	action := fmt.Sprintf("backend %s %s", b.Action, b.ID)
-	command, _ := json.Marshal(b) // it has no field that can fail
+	command, _ := json.Marshal(b) // these field types cannot fail to marshal
 	return lc.change(ctx, edit{action: action, command: string(command), ChangeOptions: a, onlyBackends: true, confirmable: true,
 		next: func(now running) (source, error) {
 			if now.owner == datadir.OwnedFile {
 				return source{}, ownedByFile(now.file)
 			}
-			if !lc.isAlone() && inEffect(now, b) { // a command without a result can be repeated
+			if !lc.isAlone() && inEffect(now, b) { // lets a client repeat a command whose result it never saw
 				return now.source, nil
 			}
 			text, err := editedDocument(now, b)
@@ -198,7 +196,8 @@ func (lc *Lifecycle) EditBackend(ctx context.Context, b api.BackendEdit, a api.C
 		}})
 }
 
-// inEffect reports whether the document already has the backend that b adds, or lacks the one that b removes.
+// inEffect reports whether b would change nothing: the backend that it adds is already listed, or the one that it
+// removes is already gone.
 func inEffect(now running, b api.BackendEdit) bool {
 	pool := now.config.Pool(b.ID.Pool)
 	if pool == nil {
@@ -255,7 +254,8 @@ func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
 	return text, nil
 }
 
-// entry returns a backend of a pool that exists, by its address or by the name in the document, or nil.
+// entry looks up a backend by its address or its configured host name, and returns nil if there is none. The pool must
+// exist.
 func entry(now running, id lb.BackendID) *config.Backend {
 	if listsName(now.config, id) {
 		return backend(now.listed.Pool(id.Pool), id.Address)
@@ -263,7 +263,7 @@ func entry(now running, id lb.BackendID) *config.Backend {
 	return backend(now.config.Pool(id.Pool), id.Address)
 }
 
-// isListed reports whether the document has the address of a backend.
+// isListed reports whether the configuration lists b by address, as opposed to discovering or resolving it.
 func isListed(b *config.Backend) bool { return !b.Found && b.Name == "" }
 
 func backend(p *config.Pool, address string) *config.Backend {

@@ -9,19 +9,19 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// drain is one drain of this node, a listener or a backend. Its states are drawn in
-// docs/internals/upgrade.md. Owned by run.
+// drain tracks the drain of this node, of a listener or of a backend. docs/internals/upgrade.md has a diagram of its
+// states. Owned by run.
 type drain struct {
-	object  string // node, listener or backend: the first part of its events
+	object  string // "node", "listener" or "backend"; the prefix of its event kinds
 	subject string // name of the object in events
 
-	started time.Time // in the override; another start is another drain
-	since   time.Time // the same on the monotonic clock of this process
-	overdue bool      // drain.timeout is over, and the workers end what is left
-	empty   bool      // nothing is left
+	started time.Time // as saved in the override; a different start means a new drain
+	since   time.Time // started, converted to this process's monotonic clock
+	overdue bool      // drain.timeout has passed, so the workers end what is left
+	empty   bool      // no connections or requests remain
 
 	keepsSessions bool          // the backend still gets the requests of its sticky sessions
-	sessionTime   time.Duration // for how long; drain.timeout begins after it
+	sessionTime   time.Duration // how long sessions are kept; drain.timeout starts afterwards
 }
 
 func (d *drain) state() *drain     { return d }
@@ -36,7 +36,7 @@ func (n *Node) expire(d *drain) bool {
 		return false
 	}
 	d.overdue = true
-	// A previous supervisor has reported a drain that was overdue before this one started.
+	// If the drain was already overdue when this supervisor started, the previous supervisor has reported that.
 	if !d.empty && n.started.Sub(d.since) <= timeout {
 		rest := "connections are closed"
 		if d.object == "backend" {
@@ -58,8 +58,8 @@ func (n *Node) setEmpty(d *drain, empty bool) bool {
 	return ended
 }
 
-// updateDrains starts and ends drains according to the overrides, and reports whether one
-// ended. starts has the start of each override.
+// updateDrains starts and ends drains to match the overrides, and reports whether any drain ended. starts maps each
+// drained object to the start time in its override.
 func updateDrains[K comparable, D interface{ state() *drain }](all map[K]D, starts map[K]time.Time, start func(K, time.Time) D) (ended bool) {
 	maps.DeleteFunc(all, func(key K, d D) bool {
 		at, drains := starts[key]
@@ -87,7 +87,7 @@ func monotonicStart(started, now time.Time) time.Time {
 	return now.Add(-max(0, now.Sub(started)))
 }
 
-// drainsThat returns the keys of the drains that match; nil: none.
+// drainsThat returns the keys of the matching drains, or nil if none matches.
 func drainsThat[K comparable, D any](all map[K]D, match func(D) bool) (out map[K]bool) {
 	for key, d := range all {
 		if match(d) {
@@ -100,9 +100,9 @@ func drainsThat[K comparable, D any](all map[K]D, match func(D) bool) (out map[K
 	return out
 }
 
-// countDrains counts, outside the loop, the remaining connections and requests of drained
-// objects. tick calls it before it starts new drains, so every drain that it counts was
-// already sent to the workers. It skips backends that became empty, and closed listeners.
+// countDrains counts the remaining connections and requests of drained objects, in a separate goroutine. tick calls it
+// before starting new drains, so the workers have already been sent every drain that it counts. It skips empty backends
+// and closed listeners.
 func (n *Node) countDrains() {
 	listeners, backends := maps.Clone(n.listenerDrains), maps.Clone(n.backendDrains)
 	maps.DeleteFunc(listeners, func(_ string, d *listenerDrain) bool { return d.withdrawing || d.closed && d.empty })
@@ -120,7 +120,7 @@ func (n *Node) countDrains() {
 		n.doUnlessStopped(func() {
 			n.counting = false
 			n.countNodeConnections(stats)
-			if complete { // a worker without the drains may still get new connections and requests
+			if complete { // a worker that does not know of the drains yet may still take new traffic
 				n.countListenerConnections(listeners, stats)
 				n.countBackendRequests(backends, stats)
 			}

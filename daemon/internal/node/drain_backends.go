@@ -49,8 +49,8 @@ func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
 	return 0
 }
 
-// firstState returns the state of new workers, which serve before the first reconciliation. One
-// request without the phase of a drain would move its session to another backend.
+// firstState returns the state for new workers, which start serving before the first reconciliation. It must say which
+// draining backends still keep their sticky sessions, or a single request could move a session to another backend.
 func (n *Node) firstState(c *config.Config) state.State {
 	f := plan.Observed{
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
@@ -85,14 +85,14 @@ func (n *Node) countBackendRequests(drains map[lb.BackendID]*drain, s stats.Stat
 		left[b.ID] += b.Active
 	}
 	for id, d := range drains {
-		if n.backendDrains[id] == d && !d.keepsSessions { // the drain has not ended meanwhile
+		if n.backendDrains[id] == d && !d.keepsSessions { // skip a drain that has ended in the meantime
 			n.setEmpty(d, left[id] == 0 && (d.overdue || !hasUncountedFlows(n.running.config, id)))
 		}
 	}
 }
 
-// hasUncountedFlows reports whether a draining backend may have flows of a service with direct replies. Nodes
-// do not count them, so only drain.timeout proves that they have ended.
+// hasUncountedFlows reports whether a backend belongs to an L4 service whose backends reply directly to clients. Nodes
+// do not count such flows, so the drain is complete only after drain.timeout.
 func hasUncountedFlows(c *config.Config, id lb.BackendID) bool {
 	return slices.ContainsFunc(c.Services, func(s *config.Service) bool {
 		return s.Pool == id.Pool && !s.IsNAT()

@@ -12,11 +12,11 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// The drain of a listener has three steps. First its VIP is withdrawn: peers stop forwarding
-// new connections to this node, and this node forwards new connections to its peers. Until
-// all peers have the withdrawal, the listener serves connections that still arrive. Then it
-// rejects new connections, and closes open HTTP connections after their current requests.
-// When none is left, or after drain.timeout, the sockets are closed.
+// A listener drains in three steps:
+//   - Its VIP is withdrawn. Peers stop forwarding new connections to this node, and this node forwards new connections
+//     to its peers. Until all peers know of the withdrawal, the listener still serves connections that arrive.
+//   - It rejects new connections, and closes open HTTP connections after their current requests.
+//   - When no connection is left, or after drain.timeout, its sockets are closed.
 
 // withdrawTime bounds how long peers take to receive a withdrawal.
 const withdrawTime = 3 * time.Second
@@ -24,15 +24,15 @@ const withdrawTime = 3 * time.Second
 // listenerDrain is the drain of a listener.
 type listenerDrain struct {
 	drain
-	withdrawing bool // some peers may not have the withdrawal yet
+	withdrawing bool // some peers may not know of the withdrawal yet
 	closing     bool
 	closed      bool // its sockets are closed
 }
 
 func (d *listenerDrain) isClosed() bool { return d.closed }
 
-// DrainListener starts or ends the drain of a listener. Before the end of a drain it opens
-// the sockets; if that fails, the listener stays drained.
+// DrainListener starts or ends the drain of a listener. To end a drain it first reopens the sockets. If that fails, the
+// listener stays drained.
 func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	if !drain { // a concurrent configuration change would still treat the listener as drained
 		if err := n.AwaitServing(ctx); err != nil {
@@ -80,8 +80,7 @@ func (n *Node) openListener(ctx context.Context, name string) error {
 	})
 }
 
-// withdrawing reports whether some peers may not have the withdrawal of a listener's VIP
-// yet.
+// withdrawing reports whether some peers may not yet know that the listener's VIP is withdrawn.
 func (n *Node) withdrawing(name string) bool {
 	l := n.running.config.Listener(name)
 	began := monotonicStart(n.overrides.Listeners[name], n.o.Now())
@@ -91,7 +90,7 @@ func (n *Node) withdrawing(name string) bool {
 	return n.o.Cluster != nil && l != nil && !plan.IsLocal(l.Bind.Addr(), n.addresses.list) && n.o.Now().Sub(began) < withdrawTime
 }
 
-// withdrawingListeners returns the listeners in that state.
+// withdrawingListeners returns the listeners for which withdrawing is true.
 func (n *Node) withdrawingListeners() map[string]bool {
 	out := map[string]bool{}
 	for name := range n.overrides.Listeners {
@@ -115,7 +114,7 @@ func (n *Node) tickListenerDrains() bool {
 		if !d.withdrawing && (d.empty || d.overdue) && !d.closed && !d.closing {
 			n.closeListener(name, d)
 		}
-		changed = n.expire(&d.drain) || changed // the workers close the rest before the next tick closes the sockets
+		changed = n.expire(&d.drain) || changed // last, so the workers get a tick to close connections before the sockets close
 	}
 	return changed
 }
@@ -128,9 +127,8 @@ func (n *Node) updateListenerDrains() bool {
 	})
 }
 
-// closeListener closes the sockets of a listener, outside the loop. It holds the semaphore
-// overrideChanges. So if an operator ends the drain at the same time, the sockets either stay
-// open or are opened again.
+// closeListener closes a listener's sockets in a separate goroutine, which holds the overrideChanges semaphore. If an
+// operator ends the drain at the same time, the sockets therefore either stay open or are reopened.
 func (n *Node) closeListener(name string, d *listenerDrain) {
 	d.closing = true
 	n.group.Go(func() {
@@ -153,7 +151,8 @@ func (n *Node) closeListener(name string, d *listenerDrain) {
 func (n *Node) closeDrained(name string, started time.Time) (closed bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
-	// A change locks the supervisor and then sockets. This function needs the opposite order, so the two must not overlap.
+	// A configuration change locks the supervisor first and n.sockets second. This function locks them in the opposite
+	// order, so it excludes such changes to avoid a deadlock.
 	if err := n.config.changes.acquire(ctx); err != nil {
 		return false, err
 	}
@@ -178,7 +177,7 @@ func (n *Node) countListenerConnections(drains map[string]*listenerDrain, s stat
 		}
 	}
 	for name, d := range drains {
-		if n.listenerDrains[name] == d { // the drain has not ended meanwhile
+		if n.listenerDrains[name] == d { // skip a drain that has ended in the meantime
 			n.setEmpty(&d.drain, left[name] == 0)
 		}
 	}

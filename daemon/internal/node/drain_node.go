@@ -8,8 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// cutTime is the time in which the workers close the remaining connections of an overdue
-// drain.
+// cutTime is how long the workers get to close the remaining connections of an overdue drain.
 const cutTime = 5 * time.Second
 
 // quietTime is how long a node must have no connection before it counts as empty. Short
@@ -21,10 +20,10 @@ const quietTime = 5 * time.Second
 type nodeDrain struct {
 	drain
 	leaving bool          // started by Leave, not by an operator
-	done    chan struct{} // closed when the node is empty, or overdue and cut; nil: no drain
+	done    chan struct{} // closed when empty, or cutTime after the timeout; nil without a drain
 
 	accepted float64   // accepted connections at the last count
-	lastBusy time.Time // time of the last count with a connection or a new one
+	lastBusy time.Time // when a count last found an open or newly accepted connection
 }
 
 // Leave drains this node, and returns when it is empty, drain.timeout is over, or ctx ends.
@@ -52,7 +51,7 @@ func (n *Node) Leave(ctx context.Context) error {
 	}
 }
 
-// updateNodeDrain starts or ends the drain after a change of the overrides or of leaving.
+// updateNodeDrain starts or ends the node's drain. Call it after the overrides or nodeDrain.leaving change.
 func (n *Node) updateNodeDrain() {
 	started := n.overrides.DrainSince
 	if n.nodeDrain.leaving {
@@ -80,22 +79,22 @@ func (n *Node) tickNodeDrain() bool {
 	if !n.expire(&d.drain) {
 		return false
 	}
-	n.pinned.examineSoon() // for the flows of NAT services
+	n.pinned.examineSoon() // the examination ends the remaining NAT flows
 	return true
 }
 
 func (n *Node) countNodeConnections(s stats.Stats) {
 	d := &n.nodeDrain
 	if d.leaving && n.o.Cluster == nil {
-		s.Connections -= s.NATFlows // they continue without lbd, and no other node takes new ones
+		s.Connections -= s.NATFlows // NAT flows continue without lbd, and no other node would take new ones
 	}
 	if d.done != nil && n.setEmpty(&d.drain, d.isQuiet(s, n.o.Now())) {
 		d.finish()
 	}
 }
 
-// isQuiet reports whether the node has no connection and had none for quietTime. A node
-// that leaves closes its listeners next, so for it a moment without connections is enough.
+// isQuiet reports whether the node has had no connection for quietTime. For a leaving node a single moment without
+// connections is enough, because it closes its listeners next.
 func (d *nodeDrain) isQuiet(s stats.Stats, now time.Time) bool {
 	accepted := 0.0
 	for _, x := range s.Samples {
@@ -109,7 +108,7 @@ func (d *nodeDrain) isQuiet(s stats.Stats, now time.Time) bool {
 	return s.Connections == 0 && (d.leaving || now.Sub(d.lastBusy) >= quietTime)
 }
 
-// finish ends the wait of Leave.
+// finish unblocks Leave.
 func (d *nodeDrain) finish() {
 	select {
 	case <-d.done:

@@ -17,11 +17,11 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// The dry run of an edit lets the workers of every node build its result, because nodes differ in their settings, filters
-// and free ports. The editing node polls each peer, which fetches the text and the files in pieces. Nothing goes through
-// the store, which does not exist before an adoption.
+// In a dry run, the workers of every node build the edited configuration, because nodes differ in their settings,
+// filters and free ports. The editing node polls each peer for its result, and the peer fetches the text and the files
+// from it in pieces. Nothing goes through the store, which does not exist before an adoption.
 
-// The topics of calls.
+// Dry runs use these topics for calls between nodes.
 const (
 	rehearseTopic = "config-rehearse"
 	pieceTopic    = "config-piece"
@@ -29,7 +29,7 @@ const (
 
 // Bounds of dry runs.
 const (
-	maxRehearsals = 16 // that a node has accepted from others
+	maxRehearsals = 16 // proposals queued from other nodes
 	rehearsalKept = 2 * time.Minute
 	pollEvery     = 100 * time.Millisecond
 	pieceBytes    = 512 << 10
@@ -41,30 +41,32 @@ type Calls interface {
 	Handle(topic string, reply func(request []byte) ([]byte, error))
 }
 
-// proposal describes the result of an edit. Its data is the text, followed by the bytes of the files.
+// proposal describes an edited configuration that a peer should check. The peer fetches its data separately: the text,
+// followed by the encoded files.
 type proposal struct {
 	ID         string `json:"id"`
 	From       string `json:"from"`
-	Name       string `json:"name"`     // of the text in errors
-	Adoption   uint64 `json:"adoption"` // of the revision that it would be
-	Files      string `json:"files"`    // ID of the set
+	Name       string `json:"name"`     // what error messages call the text
+	Adoption   uint64 `json:"adoption"` // Revision.Adoption that the edit would get
+	Files      string `json:"files"`    // ID of the shared file set
 	TextBytes  int    `json:"text_bytes"`
 	TotalBytes int    `json:"total_bytes"`
 }
 
 type pieceRequest struct {
 	ID   string `json:"id"`
-	From int    `json:"from"` // offset
+	From int    `json:"from"` // byte offset into the proposal's data
 }
 
-// dryRuns has the dry runs in progress.
+// dryRuns tracks the dry runs in progress, both this node's and its peers'.
 type dryRuns struct {
-	data    sync.Map // []byte by the ID of a proposal of this node
-	results sync.Map // api.NodeResult by the ID of a proposal of a peer
+	data    sync.Map // maps the ID of this node's proposal to its []byte
+	results sync.Map // maps the ID of a peer's proposal to its api.NodeResult
 	queue   chan proposal
 }
 
-// askPeers returns the result of a configuration on each of the other nodes; took is the time that this node needed.
+// askPeers has every other node check a configuration, and returns their results. took is how long the check took on
+// this node, which scales the timeout.
 func (lc *Lifecycle) askPeers(ctx context.Context, then running, adoption uint64, took time.Duration) []api.NodeResult {
 	if lc.calls == nil {
 		return nil
@@ -76,7 +78,7 @@ func (lc *Lifecycle) askPeers(ctx context.Context, then running, adoption uint64
 		Files: then.shared.ID(), TextBytes: len(then.objects), TotalBytes: len(data)}
 	lc.dryRuns.data.Store(p.ID, data)
 	defer lc.dryRuns.data.Delete(p.ID)
-	request, _ := json.Marshal(p) // it has no field that can fail
+	request, _ := json.Marshal(p) // these field types cannot fail to marshal
 	peers := lc.documentPeers()
 	all := make([]api.NodeResult, len(peers))
 	var polls sync.WaitGroup
@@ -140,7 +142,8 @@ func (d *dryRuns) replyPiece(request []byte) ([]byte, error) {
 	return data[q.From:min(len(data), q.From+pieceBytes)], nil
 }
 
-// replyResult queues a new proposal, because a handler must not wait.
+// replyResult answers a poll with the proposal's result so far. It only queues a new proposal, because a call handler
+// must not block.
 func (d *dryRuns) replyResult(request []byte) ([]byte, error) {
 	var p proposal
 	if err := json.Unmarshal(request, &p); err != nil {
@@ -160,7 +163,7 @@ func (d *dryRuns) replyResult(request []byte) ([]byte, error) {
 	return json.Marshal(result)
 }
 
-// judge returns the result of a proposal on this node.
+// judge checks a peer's proposal on this node, and returns the result.
 func (lc *Lifecycle) judge(ctx context.Context, p proposal) api.NodeResult {
 	own := lc.current()
 	if !own.local().Follows(state.Revision{Adoption: p.Adoption}) {
@@ -182,7 +185,7 @@ func (lc *Lifecycle) judge(ctx context.Context, p proposal) api.NodeResult {
 	return api.NodeResult{State: api.EditAccepted}
 }
 
-// fetch returns the text and the files of a proposal. It skips the files if they are those that the node has.
+// fetch downloads the text and the files of a proposal. It skips the files if this node already has the same set.
 func (lc *Lifecycle) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (text []byte, files *sharedfiles.Set, err error) {
 	want := p.TotalBytes
 	if p.Files == own.ID() {
@@ -190,7 +193,7 @@ func (lc *Lifecycle) fetch(ctx context.Context, p proposal, own *sharedfiles.Set
 	}
 	var data []byte
 	for len(data) < want {
-		request, _ := json.Marshal(pieceRequest{p.ID, len(data)}) // it has no field that can fail
+		request, _ := json.Marshal(pieceRequest{p.ID, len(data)}) // these field types cannot fail to marshal
 		piece, err := lc.calls.Call(ctx, p.From, pieceTopic, request)
 		if err != nil {
 			return nil, nil, err
@@ -206,7 +209,7 @@ func (lc *Lifecycle) fetch(ctx context.Context, p proposal, own *sharedfiles.Set
 	return bytes.Clone(data[:p.TextBytes]), files, err
 }
 
-// rehearse lets the workers build a configuration and binds its addresses, without listening on them.
+// rehearse has the workers build a configuration, and binds its addresses without listening on them.
 func (lc *Lifecycle) rehearse(ctx context.Context, now, then running) error {
 	then.generation = lc.next(now.generation)
 	if built, err := lc.apply(ctx, then, nil); err != nil {

@@ -18,16 +18,16 @@ const (
 	NotFound                // no such backend, pool, node or generation
 	Conflict                // the request was made for another generation
 	OtherNode               // only the named node can do it
-	Busy                    // too many changes wait
+	Busy                    // too many changes are waiting
 	Unwritable              // state could not be saved
-	Rejected                // the document or one of its files is invalid
+	Rejected                // the configuration or one of its files is invalid
 	Unbuilt                 // the workers could not build it or bind its addresses
 	NotReady                // the new workers did not become ready
 	Invalid                 // the request is malformed
-	Late                    // the change is saved, but some workers lack it
+	Late                    // the change is saved, but some workers have not applied it
 	NoQuorum                // the store of the cluster cannot order the change
 	Unknown                 // the change may or may not take effect
-	Restart                 // lbd stops or is upgraded, and the client repeats the command; see errStopping
+	Restart                 // lbd is stopping or upgrading, so the client retries; see errStopping
 )
 
 // Error explains why a request failed, and what to do next.
@@ -37,15 +37,14 @@ type Error struct {
 	Hint string
 	Err  error // the cause; Text includes its message
 
-	public string // Text without values of the configuration; "": Text has none
-	// Workers has the result of each worker if they rejected a change.
+	public string // Text without configuration values; empty if Text contains none
+	// Workers lists each worker's result if the workers rejected a change.
 	Workers []api.BuildResult
 }
 
 func (e *Error) Error() string { return e.Text }
 
-// Public returns the text without values of the configuration, for logs, events and
-// read-only interfaces.
+// Public returns the text without configuration values, for logs, events and read-only interfaces.
 func (e *Error) Public() string {
 	var about interface{ Public() string }
 	switch {
@@ -60,11 +59,13 @@ func (e *Error) Public() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// errStopping lets the client send its command to the next supervisor. A command that has already had its effect may return
-// it only if a second execution changes nothing, as with a drain. Any other must pass its error through afterEffect.
+// errStopping tells the client to resend its command to the next supervisor. A command that has already taken effect
+// may return it only if the command is idempotent, like a drain. Any other command must pass its error through
+// afterEffect.
 var errStopping = fail(Restart, "repeat the command", "lbd is stopping")
 
-// afterEffect keeps the client from repeating a command that would act twice, such as the restart of a canary.
+// afterEffect turns a Restart error into a Late error, so that the client does not repeat a command that would act
+// twice, such as restarting a canary.
 func afterEffect(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && e.Kind == Restart {
 		return fail(Late, "check the result with `lbctl status`", "lbd executed the command, but stopped before it could confirm the effect")
@@ -72,7 +73,8 @@ func afterEffect(err error) error {
 	return err
 }
 
-// gaveUp returns the error of a command whose context has ended before it began, or nil. lbd cancels all commands when it stops.
+// gaveUp returns the error for a command whose context ended before it could start, or nil if ctx is still live.
+// Cancellation is reported as Restart, because lbd cancels all commands when it stops.
 func gaveUp(ctx context.Context, why string) error {
 	switch err := ctx.Err(); {
 	case err == nil:

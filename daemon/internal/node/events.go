@@ -19,27 +19,27 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// ringSize is the number of events in the ring. Once it is full, it keeps only the newest maxRoutine of the routine ones.
+// ringSize is how many events the ring holds. When it is full, it drops the oldest routine event if there are more than
+// maxRoutine, and otherwise the oldest event of any kind.
 const (
 	ringSize   = 1024
 	maxRoutine = ringSize / 8
 )
 
-// ring keeps the newest events. Readers never block writers: a slow reader misses events,
-// and detects that by their numbers.
+// ring keeps the newest events. Readers never block writers. A slow reader misses events, and can tell from the gap in
+// the sequence numbers.
 //
-// A file preserves the events for the next supervisor, which continues with their numbers.
-// It gets one line per event, and is rewritten when it has twice as many lines as the ring
-// has places. Events that cannot be written stay in memory.
+// A file with one line per event preserves the events for the next supervisor, which continues the numbering. The file
+// is rewritten when it reaches 2*ringSize lines. Events that cannot be written stay in memory.
 type ring struct {
 	mu      sync.Mutex    // guards the fields below
 	events  []lb.Event    // oldest first
-	routine int           // how many of them are routine
-	next    uint64        // number of the next event; the first is 1
+	routine int           // number of routine events in events
+	next    uint64        // sequence number of the newest event; numbering starts at 1
 	more    chan struct{} // closed by the next event
 
 	path  string
-	file  *os.File // nil: events are not saved
+	file  *os.File // nil if events are not being saved
 	lines int      // lines in the file
 	torn  bool     // the last line is incomplete
 }
@@ -92,7 +92,7 @@ func (r *ring) since(seq uint64) []lb.Event {
 	return append([]lb.Event(nil), r.events[first:]...)
 }
 
-// keepIn loads the events of a file, and saves further ones there.
+// keepIn loads the events saved at path, and appends future events to that file.
 func (r *ring) keepIn(path string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -111,8 +111,8 @@ func (r *ring) keepIn(path string) error {
 	return r.rewrite()
 }
 
-// rewrite replaces the file by the events of the ring. While that fails, no events are
-// saved, because the file must not grow without a bound.
+// rewrite replaces the file with the events now in the ring. If that fails, saving stops, because the file must not
+// grow without limit.
 func (r *ring) rewrite() error {
 	r.drop()
 	all := r.since(0)
@@ -144,7 +144,7 @@ func (r *ring) write(e lb.Event) {
 		return
 	}
 	if r.lines >= 2*ringSize {
-		_ = r.rewrite() // the file now has e, or was closed
+		_ = r.rewrite() // either the new file includes e, or saving has stopped
 		return
 	}
 	text := line(e)
@@ -170,13 +170,13 @@ func (r *ring) close() {
 	r.drop()
 }
 
-// The file of the ring is in run_dir, so that a slow disk cannot delay the node. A copy in data_dir outlasts a reboot.
+// The ring's file is in run_dir, so that a slow disk cannot delay the node. A copy in data_dir survives a reboot.
 const (
 	eventsCopy      = "events.json"
-	copyEventsEvery = 5 * time.Second // at most; a power cut loses the events of this time
+	copyEventsEvery = 5 * time.Second // minimum interval; a power cut loses the events since the last copy
 )
 
-// recallEvents fills an empty ring from the copy.
+// recallEvents fills the ring from the copy in data_dir, if the ring is empty.
 func (n *Node) recallEvents() {
 	var saved []lb.Event
 	if all, _ := n.events.after(0); len(all) > 0 || n.dataDir.Load(eventsCopy, &saved) != "" {
@@ -213,8 +213,8 @@ func (n *Node) event(e lb.Event) {
 	n.log.Log(context.Background(), levelOf(e.Kind), e.Kind, "subject", e.Subject, "reason", e.Reason, "detail", e.Detail)
 }
 
-// warningKinds lists the kinds of events that are logged as warnings, by the part of their
-// names after the dot.
+// warningKinds lists the event kinds that are logged as warnings, by the part after the dot. For example, "down"
+// matches backend.down.
 var warningKinds = []string{
 	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
 	"withdrawn", "busy",

@@ -46,15 +46,14 @@ func PathOf(cfg, name string) string {
 	return filepath.Join(filepath.Dir(cfg), name)
 }
 
-// Intervals of the checks for changed files. inotify would report a change at once, but
-// behind a symbolic link (certbot, Kubernetes) only if every directory on the way is
-// watched. A check costs 1 to 2 µs per file, and all checks together use at most
-// 1/checkShare of a CPU.
+// lbd polls for changed files. inotify would report a change at once, but for a file behind a symbolic link (certbot,
+// Kubernetes) it would need a watch on every directory along the path. A check costs 1 to 2 µs per file, and polling
+// slows down so that it uses at most 1/checkShare of a CPU.
 const (
 	filesEvery = 2 * time.Second
 	checkShare = 50
-	againAfter = 30 * time.Second // after an error of reloadFiles
-	maxChecks  = 5                // checks after which a file is read although it still changes
+	againAfter = 30 * time.Second // retry delay after reloadFiles fails
+	maxChecks  = 5                // a file that keeps changing is read anyway after this many checks
 )
 
 // stamp identifies the state of a file. Two writes within one tick of the file system's
@@ -66,10 +65,10 @@ type stamp struct {
 	modified, changed unix.Timespec
 }
 
-// watcher detects files that have changed, and are stable again.
+// watcher detects files that have changed and then stopped changing.
 type watcher struct {
 	read, seen map[string]stamp
-	checks     int // since the first change
+	checks     int // checks since the first unread change
 }
 
 // due reports whether the files should be read.
@@ -109,9 +108,9 @@ func stampOf(path string) stamp {
 func (lc *Lifecycle) runFiles(ctx context.Context) {
 	var w watcher
 	pause := filesEvery
-	var again time.Time // zero: the workers accepted the last files
+	var again time.Time // when to retry; zero if the workers accepted the last files
 	var issued <-chan struct{}
-	var shared *sharedfiles.Set // at the last check
+	var shared *sharedfiles.Set // the shared files at the last check
 	if lc.issuer != nil {
 		issued = lc.issuer.Changed()
 	}
@@ -139,8 +138,9 @@ func (lc *Lifecycle) runFiles(ctx context.Context) {
 	}
 }
 
-// reloadFiles sends the current files to the workers, with the same document and
-// generation. Connections and requests continue. After an error, a later attempt may succeed with the same files.
+// reloadFiles sends the current file contents to the workers, without changing the configuration text or the
+// generation. Connections and requests continue. An error means that a retry may succeed even if the files stay the
+// same.
 func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 	if err := lc.changes.acquire(ctx); err != nil {
 		return err
@@ -171,7 +171,7 @@ func (lc *Lifecycle) reloadFiles(ctx context.Context) error {
 	return nil
 }
 
-// reportApplied reports what the workers serve to the part that obtains certificates.
+// reportApplied tells the certificate issuer which configuration and files the workers serve.
 func (lc *Lifecycle) reportApplied(r running) {
 	if lc.issuer != nil {
 		lc.issuer.Applied(r.listed, r.contents)
@@ -181,8 +181,7 @@ func (lc *Lifecycle) reportApplied(r running) {
 // fileReloads counts the results of file reloads.
 type fileReloads struct{ applied, rejected atomic.Uint64 }
 
-// noteFiles records errors of files for the status, and reports new ones as events. Called
-// by run.
+// noteFiles records file errors for the status, and emits an event when they change. Called by run.
 func (lc *Lifecycle) noteFiles(err error) {
 	lines := fileTroubles(err)
 	if slices.Equal(lines, lc.badFiles) {
@@ -197,7 +196,7 @@ func (lc *Lifecycle) noteFiles(err error) {
 	lc.host.event(lb.Event{Kind: "files.rejected", Subject: lc.current().file, Detail: strings.Join(lines, "; ")})
 }
 
-// maxFileTroubles bounds the lines about files in the status.
+// maxFileTroubles limits how many file errors the status lists.
 const maxFileTroubles = 10
 
 func fileTroubles(err error) []string {
@@ -213,7 +212,7 @@ func fileTroubles(err error) []string {
 		if i == maxFileTroubles {
 			return append(lines, fmt.Sprintf("and %d more", len(many)-i))
 		}
-		text := firstLine(e.Error()) // the error has the name of the file and the cause
+		text := firstLine(e.Error()) // includes the file name and the cause
 		if strings.HasPrefix(e.Message, "filter ") {
 			text = e.Public() // a filter may quote the file, which may contain passwords
 		}
@@ -239,7 +238,7 @@ func differing(old, now map[string][]byte) []string {
 	return names
 }
 
-// someFiles returns a few of many names.
+// someFiles formats a list of file names for a message, abbreviating a long list.
 func someFiles(names []string) string {
 	titles := make([]string, len(names))
 	for i, name := range names {
@@ -263,7 +262,7 @@ func (lc *Lifecycle) namedPaths() []string {
 			paths = append(paths, PathOf(now.file, sub))
 		}
 		for cert, key := range certfile.Pairs(name, content) {
-			if now.contents[cert] == nil || now.contents[key] == nil { // it is invalid, and may be corrected
+			if now.contents[cert] == nil || now.contents[key] == nil { // watch an invalid pair, since it may be corrected
 				paths = append(paths, PathOf(now.file, cert), PathOf(now.file, key))
 			}
 		}

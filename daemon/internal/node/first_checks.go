@@ -6,14 +6,15 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 )
 
-// firstChecksTime bounds the wait of a starting node for the results without which its pools reject clients.
+// firstChecksTime limits how long a starting node waits for the first health check results, without which its pools
+// would reject clients.
 const firstChecksTime = 10 * time.Second
 
-// firstChecks is the state of that wait. It ends for good when the node is ready, so that no reload takes a node out of service.
-// Owned by run.
+// firstChecks tracks a starting node's wait for its first health check results. The wait ends permanently once the node
+// is ready, so a reload never takes a node out of service. Owned by run.
 type firstChecks struct {
 	pending bool
-	until   time.Time // zero: the node is not waiting
+	until   time.Time // zero while the node is not waiting
 }
 
 func (c *firstChecks) mayWait(now time.Time) bool {

@@ -18,11 +18,11 @@ const historyHint = "`lbctl config history` lists the generations"
 type Text struct {
 	Generation Generation
 	Text       string
-	Stale      bool // the store of the cluster cannot be read, and may have a newer generation
+	Stale      bool // the cluster's store is unreadable, and may hold a newer generation
 }
 
-// Document returns the text of a generation; "": of the newest one. In a cluster that is the one in the store, even
-// if this node lags, because an edit of an older text would undo changes.
+// Document returns the text of a generation, or of the newest one if generation is "". In a cluster the newest text
+// comes from the store, even if this node lags, because editing an older text would undo later changes.
 func (lc *Lifecycle) Document(ctx context.Context, generation string) (Text, error) {
 	now := lc.current()
 	own := Text{Generation: now.name(), Text: string(now.holder())}
@@ -67,7 +67,7 @@ func (lc *Lifecycle) earlierText(ctx context.Context, generation string) (Text, 
 	return Text{Generation: g, Text: string(sourceOf(r).holder())}, nil
 }
 
-// names reports whether a text is "42@edge-1" or "42" for that generation.
+// names reports whether text refers to g, either in full ("42@edge-1") or by its counter ("42").
 func names(text string, g Generation) bool {
 	return g.String() == text || strings.HasPrefix(g.String(), text+"@")
 }
@@ -84,8 +84,8 @@ func (lc *Lifecycle) named(text string) (Generation, error) {
 	return Generation{}, fail(Invalid, "use the full name, such as "+found[0].String(), "several nodes created a generation %s", text)
 }
 
-// History returns the saved generations, newest first. In a cluster they come from the store; without a quorum they
-// are those that this node has run.
+// History returns the saved generations, newest first. In a cluster they come from the store. Without a quorum it
+// returns the generations that this node has run.
 func (lc *Lifecycle) History(ctx context.Context) []api.HistoryEntry {
 	now := lc.current()
 	var all []api.HistoryEntry
@@ -119,7 +119,7 @@ func (lc *Lifecycle) History(ctx context.Context) []api.HistoryEntry {
 	return all
 }
 
-// BackendEdits returns the edits of a backend on all nodes of a cluster, newest first.
+// BackendEdits returns the entries of the cluster's history that edited a backend, newest first.
 func (lc *Lifecycle) BackendEdits(ctx context.Context, id string) []sharedconfig.Entry {
 	return slices.DeleteFunc(lc.sharedHistory(ctx), func(e sharedconfig.Entry) bool {
 		words := strings.Fields(e.Action)
@@ -132,12 +132,12 @@ func (lc *Lifecycle) isShared() bool {
 	return lc.replica != nil && !lc.current().revision.Generation.IsZero()
 }
 
-// sharedHistory returns the history in the store; nil: it cannot be read, or this node does not use it.
+// sharedHistory returns the history from the store, or nil if the store is unreadable or this node does not use it.
 func (lc *Lifecycle) sharedHistory(ctx context.Context) []sharedconfig.Entry {
 	if !lc.isShared() {
 		return nil
 	}
-	all, _ := lc.replica.History(ctx) // the status has the error
+	all, _ := lc.replica.History(ctx) // the status reports the error
 	return all
 }
 

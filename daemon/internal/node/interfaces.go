@@ -20,82 +20,89 @@ import (
 
 // Supervisor starts and watches the worker processes, and owns every listening socket.
 type Supervisor interface {
-	// Apply opens missing sockets, lets every worker build the update, calls Persist and
-	// switches: all workers or none.
+	// Apply opens missing sockets, has every worker build the update, calls Persist, and then switches to the update.
+	// Either all workers switch or none does.
 	Apply(context.Context, Update) error
-	Adopted() map[string][]byte // files of the configuration that adopted workers serve
+	Adopted() map[string][]byte // the configuration files that adopted workers serve, by name
 	SetState(state.State)       // does not wait for the workers
-	// Hold keeps the workers from accepting connections, or ends that. It does not wait.
+	// Hold(true) stops the workers from accepting connections, and Hold(false) lets them accept again. It does not
+	// wait.
 	Hold(bool)
-	// AwaitState returns when every worker has the last state, or at the end of the context
-	// with the workers that lack it.
+	// AwaitState waits until every worker has applied the last SetState. If the context ends first, it returns the
+	// workers that have not.
 	AwaitState(context.Context) (lacking []string)
-	// Upgrade replaces the workers by those of a binary ("": the path of lbd at its start),
-	// and returns when they serve.
+	// Upgrade replaces the workers with new ones that run binary, and returns when they serve. An empty binary means
+	// the path from which lbd was started.
 	Upgrade(ctx context.Context, binary string) error
 	Unapplied(*config.Config) []string // keys that the running workers cannot apply
-	// DrainWorker starts or ends the drain of a worker. Errors: ErrNoWorker, ErrLastWorker.
+	// DrainWorker starts or ends the drain of a worker. It may return ErrNoWorker or ErrLastWorker.
 	DrainWorker(ctx context.Context, name string, drain bool) error
 	// CloseListener closes the sockets of a listener, keeps its connections, and reports
 	// whether there were any sockets. OpenListener opens them again.
 	CloseListener(ctx context.Context, name string) (closed bool, err error)
 	OpenListener(ctx context.Context, name string) error
-	Stats() stats.Stats // totals, including ended workers
+	Stats() stats.Stats // totals, including workers that have exited
 	// PurgeCache removes stored responses of the HTTP cache from all workers.
 	PurgeCache(context.Context, api.CachePurge) error
 	Workers() []api.Worker
 	Sockets() []steering.SteeredBind
 	PathProblems() []api.Problem
-	Notes() []string          // about workers that run in an unexpected way
-	Changed() <-chan struct{} // a token after a change of Workers or Sockets; several changes may share one
+	Notes() []string // status notes about workers that run in an unexpected way
+	// Changed signals a change of Workers or Sockets. Several changes may share one signal.
+	Changed() <-chan struct{}
 	Events() <-chan lb.Event
 }
 
-// Certificates obtains certificates from a CA by itself.
+// Certificates obtains certificates from a CA automatically.
 type Certificates interface {
-	// Files returns these certificates, and what else the workers need for them, by their names among
-	// the files of a configuration.
+	// Files returns the obtained certificates and the other data that workers need for them, keyed by the file names
+	// under which they appear in a configuration.
 	Files(*config.Config) map[string][]byte
-	Applied(*config.Config, map[string][]byte) // reports the configuration and all files that the workers serve
-	Changed() <-chan struct{}                  // a token when Files returns other contents than the workers have
-	Wake()                                     // after a change of the cluster; does not block
+	// Applied tells the issuer which configuration and files the workers now serve.
+	Applied(*config.Config, map[string][]byte)
+	// Changed signals that Files would return something other than what the workers have.
+	Changed() <-chan struct{}
+	Wake() // call after the cluster changes; does not block
 	Samples() []stats.Sample
 }
 
-// Update is a configuration for the workers. They parse Document themselves, with the same
-// filters, and read Files. Config is the result of the node's own parser.
+// Update is a configuration to send to the workers. Each worker parses Document itself, with the same filters as the
+// node, and takes file contents from Files. Config is the node's own parsed form.
 type Update struct {
 	Generation uint64
-	File       string // name of the document in messages
+	File       string // what error messages call Document
 	Document   []byte
-	Files      map[string][]byte // by path: every file that the configuration names
+	Files      map[string][]byte // contents of every file that the configuration names, by path
 	Config     *config.Config
-	Drained    []string    // listeners that stay closed; open sockets stay open
-	State      state.State // of the first workers, until SetState: the operator overrides
+	Drained    []string // listeners whose sockets Apply must not open; it does not close them
+	// State carries the operator overrides for the first workers, until SetState replaces it.
+	State state.State
 	// Persist is called once, after every worker has built the update, and before any
 	// worker switches to it. An error leaves everything unchanged.
 	Persist func() error
-	// Rehearsal discards the configuration when the workers have built it. New addresses are bound, but get no connections.
+	// Rehearsal makes the workers discard the configuration after building it. New addresses are bound, but accept no
+	// connections.
 	Rehearsal bool
 	// Built, if set, receives the result of each worker. Calls may be concurrent.
 	Built func(worker string, pid int, took time.Duration, err error)
-	// BeforeAccept, if set, is called when the first workers run the configuration, and before they accept
-	// connections. Adopted workers already do, so they cause no call.
+	// BeforeAccept, if set, is called after the first workers have switched to the configuration and before they accept
+	// connections. It is not called for adopted workers, which accept already.
 	BeforeAccept func()
-	// FullState replaces State for workers that take over from adopted ones. Only the first Apply may call it.
+	// FullState supplies the state, in place of State, for workers that replace adopted ones. Only the first Apply may
+	// call it.
 	FullState func() state.State
 }
 
 // Datapath is the fast path in the kernel.
 type Datapath interface {
-	Apply(steering.Steering) error // the same Steering twice writes nothing the second time
+	Apply(steering.Steering) error // writes nothing if the Steering is unchanged
 	Fastpath() Fastpath
 	Explain(steering.Tuple) Path
 	SilentPeers() []netip.Addr // peers whose datapath sends no heartbeat replies
-	CutOffPeers() []netip.Addr // those of them that may be alive
-	DeadPeers() []netip.Addr   // those of them without a sign of life for 14 s
-	// PinnedFlows lists the connections of this node outside its rows. EndNATFlows removes all flows
-	// of NAT services, and returns their number.
+	CutOffPeers() []netip.Addr // silent peers that may still be alive
+	DeadPeers() []netip.Addr   // silent peers with no sign of life for 14 s
+	// PinnedFlows lists this node's connections whose rows now belong to other nodes. EndNATFlows removes all flows of
+	// NAT services, and returns how many it removed.
 	PinnedFlows() ([]steering.PinnedFlow, error)
 	EndNATFlows() (int, error)
 	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
@@ -109,17 +116,17 @@ type Announcer interface {
 	Report() steering.ClaimReport
 }
 
-// Fastpath describes how the fast path runs, with the reason for a limitation.
+// Fastpath describes the mode in which the fast path runs, and why it is limited if it is.
 type Fastpath struct {
 	Mode       string            // native | generic | sk_lookup | off
 	Loaded     bool              // the programs are in the kernel, even if the mode is off
 	Interfaces map[string]string // interface -> native | generic | off
-	Reason     string            // why it is not the best mode; "": it is
+	Reason     string            // why Mode is not the best one; empty if it is
 	Problems   []string          // problems that an operator can fix
 	Notes      []string          // limitations that this host cannot avoid
 }
 
-// Forwards reports whether an interface has the XDP program.
+// Forwards reports whether the XDP program is attached to at least one interface.
 func (f Fastpath) Forwards() bool {
 	attached := func(mode string) bool { return mode == string(lb.FastpathNative) || mode == string(lb.FastpathGeneric) }
 	return attached(f.Mode) || slices.ContainsFunc(slices.Collect(maps.Values(f.Interfaces)), attached)
@@ -128,31 +135,32 @@ func (f Fastpath) Forwards() bool {
 // Readiness decides whether this node withdraws from the traffic of its cluster. It calls Node.Wake after a change.
 type Readiness interface {
 	State() readiness.State
-	Wake() // after a new Snapshot; does not block
+	Wake() // call after publishing a Snapshot; does not block
 }
 
 // Path describes how the datapath handles a flow.
 type Path struct {
-	Err     error     // the programs could not run
-	Reason  lb.Reason // of their verdict; "": no XDP program runs
-	Dropped bool      // by that verdict
+	Err     error     // set if the BPF programs could not be run
+	Reason  lb.Reason // the reason for their verdict; empty if no XDP program runs
+	Dropped bool      // the verdict is to drop the packet
 
-	VIP   string   // "": no VIP matches, and the packet passes unchanged
-	Row   int      // -1: none
-	Chain []string // names of the owners of the row, the current one first
+	VIP   string   // empty if no VIP matches, so that the packet passes unchanged
+	Row   int      // -1 if the flow has no row
+	Chain []string // the row's current owner, then its previous owners
 	Node  string   // the other node that gets the packet, or ""
-	Slot  int      // -1: none on this node
+	Slot  int      // -1 if no slot on this node gets the flow
 	Why   []string // one sentence per decision
 
-	Service string // the L4 service of the flow; "": workers serve it
+	Service string // the flow's L4 service; empty if workers serve the flow
 	Backend string // backend for new flows of the service
 }
 
 // Monitor checks backends. Its creator sends its changes to Node.Note.
 type Monitor interface {
-	// Update replaces the targets, except those of the unchanged pools.
+	// Update replaces the health check targets. Pools listed in unchanged keep their existing targets.
 	Update(targets []plan.Target, unchanged map[string]bool)
-	// Results returns the targets that are down or busy, and for each pool those that are up. The caller owns the maps.
+	// Results returns the targets that are down or busy, and each pool's addresses that are up. The caller owns the
+	// maps.
 	Results() (failing map[lb.BackendID]lb.Health, up map[string]state.AddressSet)
 	Reports() []api.HealthReport // sorted by identity
 }
@@ -163,12 +171,13 @@ type Discovery interface {
 	// Recall provides the saved results of an earlier process, by source.
 	Recall(map[string][]config.Backend)
 	Follow([]config.Discovery)  // replaces the sources; does not wait
-	Refresh([]config.Discovery) // looks up those in DNS again; does not wait
-	// Await adds sources, and returns when each was queried once, or ctx ends.
+	Refresh([]config.Discovery) // repeats the lookups of DNS sources; does not wait
+	// Await adds sources, and waits until each has been queried once or the context ends.
 	Await(context.Context, []config.Discovery)
-	Found(config.Discovery) []config.Backend // the last good result; nil: none yet
-	Changed() <-chan struct{}                // a token after a result or a change of a source's state; several changes may share one
-	Sources() []api.SourceStatus             // by name
+	Found(config.Discovery) []config.Backend // the last good result, or nil if there is none yet
+	// Changed signals a new result or a change in a source's state. Several changes may share one signal.
+	Changed() <-chan struct{}
+	Sources() []api.SourceStatus // sorted by name
 }
 
 // Speaker announces addresses to routers. Its creator sends its events to Node.Note.
@@ -176,7 +185,7 @@ type Speaker interface {
 	// Announce changes the routers and the announced addresses, and does not wait for the
 	// routers.
 	Announce(*config.BGPSettings, []netip.Addr)
-	Peers() []api.BGPPeer // by address
+	Peers() []api.BGPPeer // sorted by address
 }
 
 // Cluster is the membership of this node in a cluster. Its creator sends its events to
@@ -186,17 +195,18 @@ type Cluster interface {
 	SetTrial(int)             // see steering.Member.Trial
 	SetWeight(int)            // weight in the next epoch; 0 drains
 	Epochs() []steering.Epoch // newest first; do not modify them
-	Peers() []api.Peer        // by name, this node included
-	Roster() []api.Peer       // Peers, and the members that only an earlier process has met
-	Dismiss(name string)      // lets a dead member count as one that has left
+	Peers() []api.Peer        // sorted by name, including this node
+	Roster() []api.Peer       // Peers, plus members known only from before the last restart
+	Dismiss(name string)      // treats a dead member as if it had left
 	Forget([]uint64)          // removes exactly these earlier epochs, by digest
-	Changed() <-chan struct{} // a token after a change of Epochs or Peers; several changes may share one
-	Seed() [16]byte           // key of the row hash
-	Tags() []uint32           // authenticate tunnel packets
-	CacheSecrets() [][]byte   // authenticate the nodes of a shared HTTP cache
-	FileSecrets() [][]byte    // protect the files of the shared configuration
-	Samples() []stats.Sample  // metrics of gossip
+	// Changed signals a change of Epochs or Peers. Several changes may share one signal.
+	Changed() <-chan struct{}
+	Seed() [16]byte          // key of the row hash
+	Tags() []uint32          // authenticate tunnel packets
+	CacheSecrets() [][]byte  // authenticate the nodes of a shared HTTP cache
+	FileSecrets() [][]byte   // protect the files of the shared configuration
+	Samples() []stats.Sample // gossip metrics
 
-	// Records that members publish about themselves.
+	// Transport carries the gossip records that members publish about themselves.
 	gossip.Transport
 }

@@ -13,10 +13,11 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A running node keeps the previous content of a file that goes bad. So that a start can do the same, data_dir has a copy of
-// the contents that the workers have from this node's disk.
+// When a file becomes invalid, a running node keeps using its previous content. To allow the same after a restart,
+// data_dir holds a copy of the files that the workers use from this node's disk.
 
-// lastGoodFiles returns what ran before this process: the saved contents, and those that adopted workers still have.
+// lastGoodFiles returns the file contents that were in use before this process started: the copy in data_dir, overlaid
+// with what adopted workers still serve.
 func (lc *Lifecycle) lastGoodFiles() map[string][]byte {
 	var set *sharedfiles.Set
 	data, err := lc.dataDir.ReadLastGood()
@@ -28,16 +29,16 @@ func (lc *Lifecycle) lastGoodFiles() map[string][]byte {
 	}
 	lc.savedFiles = set.Files()
 	all := map[string][]byte{}
-	if lc.state.current.File == lc.origin.File { // in another configuration, the same names may mean other files
+	if lc.state.current.File == lc.origin.File { // under another configuration file, the same names may mean other files
 		for name, f := range lc.savedFiles {
-			all[name] = append([]byte{}, f.Content...) // nil would mean that an empty file is missing
+			all[name] = append([]byte{}, f.Content...) // not nil, which would mark an empty file as missing
 		}
 	}
 	maps.Copy(all, lc.workers.Adopted())
 	return all
 }
 
-// runSaveFiles updates the copy after each change, so that no change waits for the disk.
+// runSaveFiles updates the copy in the background after each change, so that changes never wait for the disk.
 func (lc *Lifecycle) runSaveFiles(ctx context.Context) {
 	for {
 		ended := ctx.Err() != nil
@@ -62,13 +63,13 @@ func (lc *Lifecycle) saveFiles(r running) error {
 			total += len(name) + len(content)
 		}
 	}
-	if total > api.MaxSharedBytes { // lists are downloaded, so they go bad most often
+	if total > api.MaxSharedBytes { // keep only the lists, which are downloaded and so break most often
 		lists := r.listed.Lists()
 		maps.DeleteFunc(files, func(name string, _ api.File) bool { return !slices.Contains(lists, name) })
 	}
 	if !sameFiles(files, lc.savedFiles) {
 		set, err := sharedfiles.New(files)
-		if err := errors.Join(err, lc.dataDir.WriteLastGood(set.Bytes())); err != nil { // without a set, it removes the outdated copy
+		if err := errors.Join(err, lc.dataDir.WriteLastGood(set.Bytes())); err != nil { // a nil set removes the outdated copy
 			return err
 		}
 	}

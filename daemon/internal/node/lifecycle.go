@@ -17,12 +17,12 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Lifecycle takes a configuration from its text to the workers. Each command only says what the next text is, as an
-// edit. All edits then take the same steps, which are in change.go:
+// Lifecycle takes a configuration from its text to the workers. Each command supplies only the next text, in the form
+// of an edit. All edits then go through the same steps, which are in change.go:
 //
 //	build     parses the text, and reads the files that it names
-//	preview   compares the result with the running configuration, adds the notes, and refuses harm (review.go)
-//	switchTo  lets the workers build it, saves it, and hands it to the node
+//	preview   compares the result with the running configuration, and rejects harmful changes (review.go)
+//	switchTo  has the workers build it, saves it, and hands it to the node
 //
 // A Lifecycle knows nothing about packets, sockets or health checks. It reaches the rest of the node only through host.
 // Its exported methods may be called concurrently.
@@ -42,24 +42,25 @@ type Lifecycle struct {
 	calls   Calls
 	store   sharedconfig.Store
 
-	replica     *sharedconfig.Replica // nil on a standalone node
-	changes     semaphore             // admits one change of the configuration or of the workers at a time
+	replica *sharedconfig.Replica // nil on a standalone node
+	// changes allows only one change to the configuration or the workers at a time.
+	changes     semaphore
 	group       sync.WaitGroup
 	dryRuns     dryRuns
 	fileReloads fileReloads
 
 	filesChanged chan struct{}       // wakes runSaveFiles
-	savedFiles   map[string]api.File // what data_dir has; after boot, only runSaveFiles uses it
+	savedFiles   map[string]api.File // the files saved in data_dir; after boot, owned by runSaveFiles
 
-	// Only the holder of changes uses these.
-	keptFound                  map[string][]config.Backend // the discovered backends that data_dir has
-	foundByPool, foundBySource discovered.Cache            // encode them for the workers and for data_dir
+	// These fields are guarded by the changes semaphore.
+	keptFound                  map[string][]config.Backend // the discovered backends saved in data_dir
+	foundByPool, foundBySource discovered.Cache            // encoders for the workers and for data_dir, respectively
 
-	// Only the loop of the node uses these.
+	// Only the node's loop uses these fields.
 	reload                Reload
 	reversion             reversion
 	discovery             discoveryState
-	diskCopies            diskCopies // the holder of changes may read it too
+	diskCopies            diskCopies // may also be read while holding changes
 	badFiles              []string   // says which files are not in force, and why
 	saving                error      // why the first generation could not be saved
 	certificatesCheckedAt time.Time
@@ -78,7 +79,8 @@ type host interface {
 
 	// updateWorkers adds the drains and the health of backends to an update, and sends it to the workers.
 	updateWorkers(context.Context, Update) error
-	// holdSteering keeps the loop from steering packets to sockets. release may be called more than once.
+	// holdSteering stops the loop from updating the datapath's steering until release is called. release may be called
+	// more than once.
 	holdSteering() (release func())
 	// use makes r the running configuration. Only the loop may call it.
 	use(r running)
@@ -109,7 +111,8 @@ func newLifecycle(h host, o Options) *Lifecycle {
 // current returns the configuration that the workers serve.
 func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
 
-// start follows the files, the store and the dry runs of other nodes until ctx ends. wait returns when all that has ended.
+// start launches the goroutines that follow the files, the store and other nodes' dry runs until ctx ends. wait returns
+// when they have all exited.
 func (lc *Lifecycle) start(ctx context.Context) {
 	lc.group.Go(func() { lc.runFiles(ctx) })
 	lc.group.Go(func() { lc.runSaveFiles(ctx) })
@@ -130,8 +133,8 @@ func (lc *Lifecycle) tick() bool {
 	return lc.tickCertificates()
 }
 
-// report adds the problems and notes about the configuration to a new snapshot. The loop calls it. settled is false while
-// the workers are about to be started or replaced.
+// report adds the configuration's problems and notes to a new snapshot. The loop calls it. settled is false while the
+// workers are about to be started or replaced.
 func (lc *Lifecycle) report(s *Snapshot, settled bool) {
 	add := func(subject, text, do string) {
 		s.Problems = append(s.Problems, api.Problem{Subject: subject, Text: text, Do: do})

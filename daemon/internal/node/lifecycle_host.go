@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// This file is the node's side of the border with its Lifecycle. The interface host describes the methods.
+// This file implements the host interface, through which a Lifecycle calls its Node. The methods are documented there.
 
 // Config returns the part of the node that shows and changes its configuration.
 func (n *Node) Config() *Lifecycle { return n.config }
@@ -31,13 +31,13 @@ func (n *Node) use(r running) {
 	n.running = r
 	n.datapath.force = true
 	if r.files != before.files {
-		n.probing = nil // the TLS settings of checks may have changed
+		n.probing = nil // the health checks' TLS settings may have changed
 	}
 	switch {
 	case n.applied == nil: // the first workers take their bans from the snapshot
 		n.followBans()
 		n.publish(plan.Desired{})
-	case r.generation != before.generation: // it was saved, so the disk accepts writes again
+	case r.generation != before.generation: // the new generation was saved, so the disk accepts writes again
 		n.loading, n.disk.err = nil, nil
 	}
 }

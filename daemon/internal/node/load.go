@@ -19,8 +19,8 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// State is the input of a node before it starts: the shared configuration and the operator overrides
-// from the file and data_dir.
+// State is what a node starts from: the configuration and the operator overrides, as loaded from the configuration file
+// and data_dir.
 type State struct {
 	origin Origin
 	dir    datadir.Dir
@@ -29,28 +29,27 @@ type State struct {
 	source    source
 	config    *config.Config
 	current   datadir.Record   // the newest generation; its Counter is 0 at the first start
-	shared    *sharedfiles.Set // its files
-	trial     *api.Trial       // of the current generation
+	shared    *sharedfiles.Set // the shared files of current
+	trial     *api.Trial       // set if current still awaits confirmation
 	overrides datadir.Overrides
-	found     map[string][]config.Backend // last results of discovery, by source
+	found     map[string][]config.Backend // the last discovery results, by source
 	seed      [16]byte
-	// reverted is the generation that was restored, because a change was not confirmed in
-	// time.
+	// reverted is the generation that Load restored because a change was not confirmed in time, or nil.
 	reverted   *Generation
 	reloadedBy string   // see ReloadedBy
-	forced     bool     // that reload has --force
-	rejected   error    // error of the file; the current generation runs instead
-	warnings   []string // problems in data_dir
-	unlocked   error    // why data_dir is not locked, so that nothing can be saved
+	forced     bool     // the reload that started this process used --force
+	rejected   error    // why the file was rejected; current runs instead
+	warnings   []string // problems found in data_dir
+	unlocked   error    // why data_dir could not be locked; nothing can be saved while it is set
 }
 
 // Config returns the first configuration. The caller opens the supervisor, the datapath and
 // the cluster with it.
 func (s *State) Config() *config.Config { return s.config }
 
-// Load reads the file and data_dir, and selects the first configuration: that of the file,
-// with the objects of the shared configuration if an operator adopted them. If the file is invalid, it
-// is the last generation that ran. Without one, Load returns the error of the file.
+// Load reads the configuration file and data_dir, and selects the first configuration. Normally that is the file, with
+// the objects from the shared configuration if an operator has adopted them. If the file is invalid, Load falls back on
+// the last generation that ran. If there is none, it returns the file's error.
 func Load(o Origin) (_ *State, err error) {
 	if o.File, err = filepath.Abs(o.File); err != nil {
 		return nil, err
@@ -63,7 +62,7 @@ func Load(o Origin) (_ *State, err error) {
 		dir = s.config.Node.DataDir
 	} else {
 		dir = config.DataDirOf(s.source.settings)
-		if len(datadir.Dir{Path: dir}.List()) == 0 { // nothing has run, and the directory may be the wrong one
+		if len(datadir.Dir{Path: dir}.List()) == 0 { // no generation has run, and dir may even be the wrong directory
 			return nil, s.rejected
 		}
 	}
@@ -131,7 +130,7 @@ func (s *State) openDataDir(dir string) error {
 	return nil
 }
 
-// ErrLocked: another process uses data_dir.
+// ErrLocked means that another process is using data_dir.
 var ErrLocked = errors.New("another lbd uses this data_dir; set a different node.data_dir for each")
 
 func (s *State) lockDir() error {
@@ -162,7 +161,8 @@ func (s *State) choose() error {
 		}
 		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedDocument, []byte(last.Objects), sourceOf(last).revision
 		s.source.shared = s.shared
-		// Included files no longer matter, but the variables of the settings do.
+		// The shared configuration supplies the objects, so included files no longer matter. Variables in the settings
+		// still do.
 		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedDocument)
 		s.rejectBlank()
 		if s.rejected == nil {
@@ -178,15 +178,16 @@ func (s *State) choose() error {
 	return s.FallBack(s.rejected)
 }
 
-// rejectBlank keeps a failed write from starting an empty node in the default directories.
+// rejectBlank rejects an empty file. Otherwise a failed write would start an empty node in the default directories.
 func (s *State) rejectBlank() {
 	if s.rejected == nil && s.origin.Compiled == nil {
 		s.rejected = NotBlank(s.source.file, s.source.settings)
 	}
 }
 
-// checkEdit rejects a text that a reload has refused, or would reject as the result of a failed write. But a member of a
-// cluster may have given up its objects in order to follow the shared configuration.
+// checkEdit rejects a changed file that an earlier reload has rejected, or that looks truncated. A cluster member's
+// file may lack listeners and services, though, because the operator may have removed them to follow the shared
+// configuration.
 func (s *State) checkEdit() error {
 	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
 	if refused == nil && (!Silent(s.config) || s.config.Cluster != nil) {
@@ -202,15 +203,17 @@ func (s *State) checkEdit() error {
 	return running{source: s.source, listed: s.config}.checkComplete(running{listed: last, generation: s.current.Generation})
 }
 
-// hasRun reports whether data_dir has a generation of this file.
+// hasRun reports whether the newest generation in data_dir came from this configuration file.
 func (s *State) hasRun() bool { return s.origin.Compiled == nil && s.current.File == s.source.file }
 
-// CanFallBack reports whether the last generation that ran had another text of the same file.
+// CanFallBack reports whether FallBack has something to offer: the last generation came from the same file, but with a
+// different text.
 func (s *State) CanFallBack() bool {
 	return s.rejected == nil && s.hasRun() && s.current.Settings != string(s.source.settings)
 }
 
-// FallBack replaces the text of the file by the one that ran last, because the start has failed with it.
+// FallBack switches to the file's text from the last generation, after the current text has failed to start. why is
+// that failure.
 func (s *State) FallBack(why error) (err error) {
 	s.source.settings, s.rejected = []byte(s.current.Settings), why
 	if s.config, err = s.source.parse(s.origin.Filters, nil); err != nil {
@@ -226,7 +229,8 @@ func (s *State) currentSource() source {
 	return last
 }
 
-// Replaced returns the configuration that ran before this process. It is nil unless that had another text, which is still valid.
+// Replaced returns the configuration that ran before this process. It returns nil if there was none, or if its text is
+// unchanged or no longer valid.
 func (s *State) Replaced() *config.Config {
 	if !s.hasRun() || s.source.same(s.currentSource()) {
 		return nil
@@ -243,7 +247,7 @@ func InDocument(es config.Errors) bool {
 	return slices.ContainsFunc(es, func(e *config.Error) bool { return e.File == documentName })
 }
 
-// Rejected returns the error of the file if the last generation runs in its place, or nil.
+// Rejected returns the file's error if the last generation runs in place of the file, and nil otherwise.
 func (s *State) Rejected() error { return s.rejected }
 
 // Close releases data_dir.
@@ -254,7 +258,7 @@ func (s *State) Close() error {
 	return s.lock.Close()
 }
 
-// refusal returns the error of a rejected shared configuration, with the generation that runs instead.
+// refusal formats the message for a rejected configuration, and names the generation that keeps running.
 func refusal(err error, running Generation) string {
 	text := err.Error()
 	if errs := (config.Errors)(nil); errors.As(err, &errs) {

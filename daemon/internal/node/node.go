@@ -1,6 +1,6 @@
-// Package node keeps the parts of one lbd consistent while reloads, commands of operators and failures of
-// backends, workers and peers arrive in any order. It has the state that they all change: the running
-// configuration, the overrides and the observed health.
+// Package node keeps the parts of one lbd process consistent while reloads, operator commands, and failures of
+// backends, workers and peers arrive in any order. It holds the state that they all change: the running configuration,
+// the overrides and the observed health.
 //
 // One loop, Node.Run, owns this state. Requests of the admin API, signals, and changes of health, cluster and
 // workers reach the loop through channels. After each of them the loop reconciles: the pure function plan.Derive
@@ -42,48 +42,49 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Options are the parts of a node.
+// Options supplies the components that a node coordinates.
 type Options struct {
 	State      *State             // from Load
 	Supervisor Supervisor         // required
-	Monitor    Monitor            // nil: every backend is unknown, which counts as up
-	Cluster    Cluster            // nil: a standalone node
-	Store      sharedconfig.Store // orders the edits of the cluster; nil: a standalone node
-	Calls      Calls              // nil: a dry run checks only this node
-	Datapath   Datapath           // nil: no fast path, for the reason in DatapathError
-	Announcer  Announcer          // nil: VIPs are routed
-	Speaker    Speaker            // nil: this node announces no routes
-	Readiness  Readiness          // nil: the node never withdraws
-	// CatchUp returns when the records of the other nodes have arrived; nil: the start does not wait.
+	Monitor    Monitor            // if nil, every backend's health is unknown, which counts as up
+	Cluster    Cluster            // nil on a standalone node
+	Store      sharedconfig.Store // orders the cluster's edits; nil on a standalone node
+	Calls      Calls              // if nil, a dry run checks only this node
+	Datapath   Datapath           // nil without a fast path; DatapathError says why
+	Announcer  Announcer          // nil if VIPs are routed
+	Speaker    Speaker            // nil if this node announces no routes
+	Readiness  Readiness          // if nil, the node never withdraws
+	// CatchUp waits until the other nodes' gossip records have arrived. If it is nil, the node starts without waiting.
 	CatchUp func(context.Context)
 	// Discovery is nil if pools have only the listed backends.
 	Discovery Discovery
 	// Certificates is nil if no certificate can come from a CA.
 	Certificates Certificates
-	// BanReports has what the workers report for the rules of protect.ban; nil: no rule bans.
+	// BanReports delivers the workers' reports for the rules in protect.ban. If it is nil, there are no automatic bans.
 	BanReports <-chan stats.BanReport
 	// DatapathError is why there is no Datapath. With fastpath.required, New returns it.
 	DatapathError error
 	Version       string
-	Events        string                       // path of the file that preserves events; "": none
-	Log           *slog.Logger                 // nil: slog.Default()
-	Addresses     func() ([]netip.Addr, error) // of the interfaces other than lo; nil: those of the host
-	// AddressesChanged has a token after they may have changed; nil: the node reads them regularly.
+	Events        string       // file that preserves events across restarts; may be empty
+	Log           *slog.Logger // defaults to slog.Default()
+	// Addresses returns the addresses of all interfaces other than lo. By default it asks the host.
+	Addresses func() ([]netip.Addr, error)
+	// AddressesChanged signals that the addresses may have changed. If it is nil, the node polls them.
 	AddressesChanged <-chan struct{}
-	Now              func() time.Time // nil: time.Now
-	// VIPHistory is the path of the file that preserves the recent states of VIPs; "": none.
+	Now              func() time.Time // defaults to time.Now
+	// VIPHistory is the path of the file that preserves the recent states of VIPs across restarts. It may be empty.
 	VIPHistory string
 }
 
-// Parameters of the loop.
+// These constants set the loop's intervals and limits.
 const (
 	tick           = time.Second
 	addressesEvery = 5 * time.Second
-	retryEvery     = 5 * time.Second // after an error of the datapath
-	slotsGoneAfter = 3 * time.Second // time without a live slot after which the weight is 0
-	catchUpTime    = 2 * time.Second // for the records of other nodes, before the first workers start
-	purgesTime     = 5 * time.Second // for missed purges, before the first workers accept connections
-	maxWaiting     = 16              // changes that may wait for the current one
+	retryEvery     = 5 * time.Second // retry delay after a datapath error
+	slotsGoneAfter = 3 * time.Second // time without a live slot before the node's weight drops to 0
+	catchUpTime    = 2 * time.Second // wait for other nodes' records before the first workers start
+	purgesTime     = 5 * time.Second // wait for missed purges before the first workers accept connections
+	maxWaiting     = 16              // changes that may queue behind the current one
 )
 
 // Node owns the state of one lbd.
@@ -92,12 +93,12 @@ type Node struct {
 	log     *slog.Logger
 	dataDir datadir.Dir
 	seed    [16]byte
-	booted  *config.Config // the configuration at the start, which opened all parts
+	booted  *config.Config // the configuration at startup, with which all parts were opened
 
 	started time.Time
 
 	requests        chan request  // received by run
-	noted           chan struct{} // a token lets run reconcile
+	noted           chan struct{} // signals run to reconcile
 	serving         chan struct{} // closed once the first configuration serves
 	stopped         chan struct{} // closed when run has ended
 	overrideChanges semaphore     // one change of the overrides at a time
@@ -106,23 +107,23 @@ type Node struct {
 	snapshot        atomic.Pointer[Snapshot] // written by run, read by all; immutable
 	group           sync.WaitGroup           // goroutines that run started
 
-	// sockets is locked while descriptors of the supervisor are in use, and while the
-	// supervisor may close some.
+	// sockets is locked while the datapath uses the supervisor's socket descriptors, and while the supervisor may close
+	// some, so that the two never overlap.
 	sockets sync.Mutex
 
-	diskTests sync.Mutex // locked during the write of CheckDisk, so that at most one hangs
+	diskTests sync.Mutex // held during CheckDisk's write, so that at most one write hangs
 	config    *Lifecycle
-	purges    *purge.Purger // of the HTTP cache
+	purges    *purge.Purger // purges the HTTP cache
 	canaries  *canary.Controller
 	backends  *override.Controller
 	bans      *ban.Controller
-	replica   *sharedconfig.Replica // belongs to config, and the node only reads its state; nil on a standalone node
+	replica   *sharedconfig.Replica // owned by config and only read here; nil on a standalone node
 
 	// Owned by run.
 	running        running
 	overrides      datadir.Overrides
 	banned         banView
-	awaitsWorkers  bool // the reload that started this supervisor has not replaced the workers yet
+	awaitsWorkers  bool // the reload that started this supervisor has yet to replace the workers
 	nodeDrain      nodeDrain
 	listenerDrains map[string]*listenerDrain
 	backendDrains  map[lb.BackendID]*drain
@@ -130,41 +131,43 @@ type Node struct {
 	sharing        sharing
 	disagreement   disagreement
 	currency       currency
-	applied        *plan.Desired  // desired state that was applied last; nil: none yet
-	probing        *config.Config // configuration whose targets the monitor has
+	applied        *plan.Desired  // the desired state that was applied last; nil before the first
+	probing        *config.Config // the configuration whose backends the monitor checks
 	datapath       datapathState
 	live           liveness
 	firstChecks    firstChecks
-	newChecks      expiringSet[string] // pools; see firstProbesTime
+	newChecks      expiringSet[string] // pool names; see firstProbesTime
 	primaries      primaries
 	addresses      addressWatch
 	spread         vipSpread
 	vipHistory     vipHistory
 	lastSilent     []netip.Addr // peers without heartbeat replies at the last tick
-	routes         routes       // what the speaker has
+	routes         routes       // what was last passed to the Speaker
 	observed       observed
 	pinned         pinnedFlows
-	upcoming       *config.Config // has new addresses of backends, whose overrides the workers need first; usually nil
-	loading        []string       // what was wrong with data_dir at the start
-	disk           diskState
+	// upcoming is a configuration with new backend addresses, whose overrides the workers need before they get it. It
+	// is usually nil.
+	upcoming *config.Config
+	loading  []string // problems found in data_dir at startup
+	disk     diskState
 }
 
 // Reload is the result of the last attempt to read the file.
 type Reload struct {
 	Time time.Time
 	OK   bool
-	Text string // the error
-	fix  string // "": the error is in the text of the file
+	Text string // the error message
+	fix  string // advice for the operator; empty if the error is in the file's text
 }
 
-// datapathState is the state of the datapath as the loop knows it.
+// datapathState tracks whether the loop must call Datapath.Apply again.
 type datapathState struct {
-	force bool      // descriptors may have changed although their numbers did not
-	err   error     // of the last Apply
+	force bool      // apply even an equal Steering, since a descriptor number may be reused
+	err   error     // nil if the last Apply succeeded
 	retry time.Time // earliest time of the next attempt
 }
 
-// observed has the states of parts on which the last plan is based.
+// observed holds the inputs from other components on which the last plan was based.
 type observed struct {
 	fastpath  Fastpath
 	readiness readiness.State
@@ -203,7 +206,7 @@ func New(o Options) (*Node, error) {
 		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
 		disk: diskState{err: o.State.unlocked}, awaitsWorkers: o.State.reloadedBy != "",
 	}
-	if t := o.State.trial; t != nil { // the remaining time counts on the monotonic clock of this process
+	if t := o.State.trial; t != nil { // move the deadline to this process's monotonic clock
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
 	}
 	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
@@ -220,7 +223,7 @@ func New(o Options) (*Node, error) {
 	return n, nil
 }
 
-// openParts creates the parts that run beside the loop, from their files in data_dir.
+// openParts creates the controllers that run alongside the loop, and loads their saved state from data_dir.
 func (n *Node) openParts() {
 	o, name := n.o, n.booted.Node.Name
 	var warnings [5]string
@@ -330,8 +333,8 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 }
 
-// catchUp waits a moment for the other nodes, so that the first workers send no request to a backend that
-// was drained, or to a canary that was rolled back, while this node was down.
+// catchUp briefly waits for the other nodes' records. Otherwise the first workers could send requests to a backend that
+// was drained, or a canary that was rolled back, while this node was down.
 func (n *Node) catchUp(ctx context.Context) {
 	if n.o.CatchUp == nil {
 		return
@@ -346,7 +349,8 @@ func (n *Node) catchUp(ctx context.Context) {
 	n.publish(plan.Desired{})
 }
 
-// catchUpPurges executes the purges that this node has missed, because the disks of its cache still have the responses.
+// catchUpPurges executes the purges that this node missed while it was down, because its disk cache still holds those
+// responses.
 func (n *Node) catchUpPurges(ctx context.Context, c *config.Config) {
 	if n.o.CatchUp == nil || len(c.Cache.Disk) == 0 {
 		return
@@ -356,7 +360,7 @@ func (n *Node) catchUpPurges(ctx context.Context, c *config.Config) {
 	n.purges.CatchUp(ctx)
 }
 
-// wakeParts lets the parts beside the loop read the records of the other nodes.
+// wakeParts tells the controllers that run alongside the loop to reread the other nodes' records.
 func (n *Node) wakeParts() {
 	n.purges.Wake()
 	n.backends.Wake()
@@ -369,7 +373,7 @@ func (n *Node) wakeParts() {
 // request is a function that run executes.
 type request struct {
 	do   func()
-	done chan<- struct{} // closed when the function is done and the snapshot has its effect
+	done chan<- struct{} // closed once do has run and the snapshot shows its effect
 }
 
 func (n *Node) clusterChanged() <-chan struct{} {
@@ -379,7 +383,7 @@ func (n *Node) clusterChanged() <-chan struct{} {
 	return n.o.Cluster.Changed()
 }
 
-// tick checks everything that sends no notification, and reports whether anything changed.
+// tick polls everything that sends no notification, and reports whether anything changed.
 func (n *Node) tick() bool {
 	changed := n.addresses.refresh(n.o)
 	n.countDrains()
@@ -405,8 +409,8 @@ func (n *Node) tick() bool {
 	return changed || n.datapath.err != nil && !n.o.Now().Before(n.datapath.retry)
 }
 
-// do lets run execute f, which must not block. It returns when the snapshot has the effect,
-// so that a client sees its own changes. Its only error is errStopping.
+// do executes f on the loop's goroutine, so f must not block. It returns once the snapshot shows the effect, so that a
+// client sees its own changes. Its only error is errStopping.
 func (n *Node) do(f func()) error {
 	done := make(chan struct{})
 	select {
@@ -418,32 +422,33 @@ func (n *Node) do(f func()) error {
 	}
 }
 
-// doUnlessStopped is do for the result of background work, which a stopped node does not need.
+// doUnlessStopped is like do, but silently skips f if the node has stopped. Use it to deliver the results of background
+// work.
 func (n *Node) doUnlessStopped(f func()) { _ = n.do(f) }
 
 // Turn returns after one iteration of the loop. A watchdog uses it to detect a hanging
 // loop.
 func (n *Node) Turn() error { return n.do(func() {}) }
 
-// Note records an event of the monitor, the cluster or the datapath, and lets the loop
-// reconcile. It never blocks.
+// Note records an event from the monitor, the cluster or the datapath, and makes the loop reconcile. It never blocks.
 func (n *Node) Note(e lb.Event) {
 	n.event(e)
 	n.Wake()
 }
 
-// Wake lets the loop reconcile. It never blocks.
+// Wake makes the loop reconcile. It never blocks.
 func (n *Node) Wake() { notify(n.noted) }
 
-// notify wakes the reader of a channel with room for one token.
+// notify signals on a channel of capacity 1 without blocking.
 func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
-	default: // a token is already there
+	default: // a signal is already pending
 	}
 }
 
-// AwaitServing returns after the first configuration is applied. It fails once lbd stops, so that no command begins then.
+// AwaitServing waits until the first configuration is applied. It fails once lbd is stopping, so that no new command
+// starts.
 func (n *Node) AwaitServing(ctx context.Context) error {
 	select {
 	case <-n.serving:

@@ -12,23 +12,24 @@ import (
 type Origin struct {
 	// File is the path of the configuration file. Relative names in the configuration refer to its directory.
 	File string
-	// Compiled is the text of a configuration that is part of the program, or nil. File then only names it. No edit and no
-	// saved generation takes its place, because they would refer to the functions of another build.
+	// Compiled is the text of a configuration that is built into the program, or nil. If it is set, File serves only as
+	// its name. Neither edits nor saved generations can replace it, because they would refer to functions from another
+	// build.
 	Compiled []byte
 
 	// Each check may be nil.
 	Filters   map[string]func(config.Node) error
 	CheckKeys func([]byte) error // checks the content of cluster.key_file
-	// Probe sends made-up requests through the routes, and returns notes about those that go astray.
+	// Probe sends synthetic requests through the routes, and returns notes about any that end up in the wrong place.
 	Probe func(c *config.Config, files map[string][]byte) (config.Errors, error)
 }
 
-// Read returns the text, with its included files and the variables of the environment. All other code, also that of the
-// workers, gets the result, because their environments can differ. An error of a variable or of an included file is a
-// config.Errors, and the text still has the other settings.
+// Read returns the text with included files inserted and environment variables expanded. All other code, including the
+// workers, uses this result, because each process may have a different environment. A problem with a variable or an
+// included file is returned as config.Errors, and the returned text still contains the other settings.
 func (o Origin) Read() ([]byte, error) { return o.readFor(datadir.OwnedFile) }
 
-// ReadMain is Read without included files and variables.
+// ReadMain is like Read, but neither includes files nor expands variables.
 func (o Origin) ReadMain() ([]byte, error) {
 	if o.Compiled != nil {
 		return o.Compiled, nil
@@ -36,7 +37,7 @@ func (o Origin) ReadMain() ([]byte, error) {
 	return datadir.ReadBounded(o.File, maxDocument)
 }
 
-// readFor ignores included files that cannot be read if a shared configuration owns the objects.
+// readFor is like Read, but ignores unreadable included files if the shared configuration owns the objects.
 func (o Origin) readFor(owner datadir.Owner) ([]byte, error) {
 	text, err := o.ReadMain()
 	if err != nil || o.Compiled != nil {
@@ -60,7 +61,7 @@ func (o Origin) Parse() (c *config.Config, text []byte, err error) {
 	return c, text, err
 }
 
-// checkEditable rejects the changes of a compiled configuration.
+// checkEditable returns an error if the configuration is compiled into the program.
 func (o Origin) checkEditable() error {
 	if o.Compiled == nil {
 		return nil

@@ -10,25 +10,25 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// A node that lacks the shared configuration of its cluster takes no traffic while another node serves it. A node that
-// starts accepts no connections and does not become ready (holdVIPs);
-// package readiness withdraws one that is in service.
+// A node that lacks its cluster's current shared configuration takes no traffic, as long as another node serves that
+// configuration. A starting node accepts no connections and does not become ready (see holdVIPs). A node already in
+// service is withdrawn by package readiness.
 
 const (
-	holdTime  = 3 * time.Second // how long a node that starts waits to learn whether it lacks the shared configuration
-	storeTime = 7 * time.Second // how much longer it waits for a store that its peers can read
-	lagTime   = 5 * time.Second // how long a node in service may lack it without an error, as it does after an adoption
+	holdTime  = 3 * time.Second // how long a starting node waits to learn whether it is outdated
+	storeTime = 7 * time.Second // extra wait for a store that its peers can read
+	lagTime   = 5 * time.Second // how long a serving node may lag without an error, as after an adoption
 )
 
-// currency is the result of comparing this node with its cluster. Owned by run.
+// configFreshness records whether this node's configuration lags behind its cluster's. Owned by run.
 type currency struct {
-	outdated  string    // why the node lacks the shared configuration; "": nothing indicates that
-	since     time.Time // of outdated
-	holdUntil time.Time // zero: the node does not wait before it becomes ready
+	outdated  string    // why the node is outdated; empty if nothing suggests that it is
+	since     time.Time // when the node became outdated
+	holdUntil time.Time // zero unless the node is waiting before it becomes ready
 }
 
-// holdVIPs lets a node that was down wait for the edits that it missed and for its first checks, before it becomes ready.
-// Adopted workers have traffic, so their node does not wait.
+// holdVIPs delays a starting node's readiness until it has the edits that it missed and its first health check results.
+// A node with adopted workers does not wait, because those already carry traffic.
 func (n *Node) holdVIPs() {
 	if n.o.Cluster == nil || n.hasAdopted() {
 		return
@@ -55,7 +55,8 @@ func (n *Node) peerStatuses() map[string]ConfigStatus {
 	return all
 }
 
-// compareWithPeers updates n.currency.
+// compareWithPeers works out whether this node is outdated, and releases the startup hold once there is no reason to
+// wait.
 func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	c, now := &n.currency, n.o.Now()
 	if c.outdated == "" {
@@ -81,7 +82,8 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	}
 }
 
-// whyOutdated uses the store, or else the records of the other nodes.
+// whyOutdated returns why this node is outdated, or "". It relies on the store if that is reachable, and otherwise on
+// the peers' gossip records.
 func (n *Node) whyOutdated(peers map[string]ConfigStatus) string {
 	if d := n.sharing.Drift; d != nil {
 		return fmt.Sprintf("it cannot apply generation %s of the shared configuration", d.Document)
@@ -99,12 +101,12 @@ func (n *Node) whyOutdated(peers map[string]ConfigStatus) string {
 	return ""
 }
 
-// lags reports whether a store has ordered both revisions, and own is the older one.
+// lags reports whether own is older than other. Both must be related revisions that a store has ordered.
 func lags(own, other state.Revision) bool {
 	return !own.Generation.IsZero() && !other.Generation.IsZero() && !own.Unrelated(other) && own.Compare(other) < 0
 }
 
-// outdatedFor returns the reason for a withdrawal; "": there is none.
+// outdatedFor returns the reason to withdraw this node for being outdated, or "".
 func (n *Node) outdatedFor() string {
 	if c := n.currency; n.sharing.Drift != nil || n.o.Now().Sub(c.since) >= lagTime {
 		return c.outdated

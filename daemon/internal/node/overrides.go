@@ -47,7 +47,7 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	return n.do(func() {
 		n.overrides = overrides
 		n.updateNodeDrain()
-		n.updateListenerDrains() // before the next tick: a new drain must not inherit the state of an earlier one
+		n.updateListenerDrains() // now, not at the next tick, or a new drain could inherit an earlier one's state
 		n.event(e)
 	})
 }
@@ -56,11 +56,12 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 // override within milliseconds.
 const overrideTimeout = 5 * time.Second
 
-// errOverrideUnconfirmed lets the client repeat the command. That sets the same state again, and waits for the new workers.
+// errOverrideUnconfirmed tells the client to repeat the command, which sets the same state again and waits for the new
+// workers.
 var errOverrideUnconfirmed = fail(Restart, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
 
-// awaitOverrides returns when the saved overrides are in force. From then on, one reading of
-// the counters shows whether a drained backend is empty.
+// awaitOverrides waits until the saved overrides are in force. After that, a single reading of the counters shows
+// whether a drained backend is empty.
 func (n *Node) awaitOverrides(ctx context.Context) error {
 	defer n.stats.forget()
 	ctx, cancel := context.WithTimeout(ctx, overrideTimeout)
@@ -79,8 +80,8 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 		"the override is saved, but after %s it is not in force in %s", overrideTimeout, words.SomeOf(lacking))
 }
 
-// awaitSteering reports whether the fast path has the overrides before ctx ends. A
-// configuration change delays them while it opens and closes sockets.
+// awaitSteering waits until the fast path has applied the overrides, and returns false if ctx ends first. A
+// configuration change delays this while it opens and closes sockets.
 func (n *Node) awaitSteering(ctx context.Context) bool {
 	if n.o.Datapath == nil {
 		return true
@@ -98,8 +99,7 @@ func (n *Node) awaitSteering(ctx context.Context) bool {
 	}
 }
 
-// steersOverrides reports whether the datapath has the parts of the steering that depend on
-// overrides and bans.
+// steersOverrides reports whether the datapath is up to date with the current overrides and bans.
 func (n *Node) steersOverrides() bool {
 	want, have := plan.Derive(n.observe()).Steering, n.applied.Steering
 	return slices.Equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services) && slices.Equal(want.Sources, have.Sources)
@@ -142,7 +142,7 @@ func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 	return checkMatch(a, n.snapshot.Load().Generation)
 }
 
-// Dismiss lets an unreachable node count as one that has left, so that commands no longer report it.
+// Dismiss treats an unreachable node as if it had left, so that commands no longer report it.
 func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
 	if !slices.Contains(n.Unreachable(), name) {
 		return fail(NotFound, "a live node leaves by `lbctl node leave` there", "there is no unreachable node %q", name)
@@ -154,8 +154,8 @@ func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
 	return nil
 }
 
-// otherNode returns the error for a drain of another node, with the node to send it to.
-// Only a node itself changes its weight.
+// otherNode returns the error for a command aimed at another node, which tells the operator where to run it. Only a
+// node itself can change its weight.
 func (n *Node) otherNode(name, verb string) error {
 	if n.o.Cluster != nil {
 		for _, p := range n.o.Cluster.Peers() {
@@ -174,8 +174,7 @@ var (
 	ErrLastWorker = errors.New("no other worker serves")
 )
 
-// DrainWorker starts or ends the drain of a worker. The supervisor keeps the drain, which
-// ends with the next upgrade.
+// DrainWorker starts or ends the drain of a worker. The supervisor remembers the drain until the next upgrade.
 func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		defer n.stats.forget()
@@ -193,8 +192,7 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.C
 	})
 }
 
-// Upgrade replaces the workers by those of another binary. After an error the old ones
-// continue.
+// Upgrade replaces the workers with new ones that run binary. After an error the old workers keep serving.
 func (n *Node) Upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		self := n.booted.Node.Name
@@ -226,7 +224,8 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 	return afterEffect(n.do(func() { n.datapath.force, n.awaitsWorkers = true, false }))
 }
 
-// AnnounceUpgrade is Upgrade for a compiled configuration, whose next supervisor replaces the workers.
+// AnnounceUpgrade takes the place of Upgrade for a compiled configuration. It only records the event, because the next
+// supervisor replaces the workers.
 func (n *Node) AnnounceUpgrade(ctx context.Context, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(context.Context) error {
 		n.event(lb.Event{Kind: "node.upgrade", Subject: n.booted.Node.Name, Detail: "by " + a.By})

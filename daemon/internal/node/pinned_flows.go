@@ -15,29 +15,29 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A connection whose row has moved stays on this node for as long as it lasts. The node examines
-// its connections, and package retention publishes them and selects the epochs to forget. Clients
-// of HTTP are asked to reconnect between two requests, so that their load moves with the rows.
+// When a row moves to another node, its existing connections stay on this node until they end. The node periodically
+// lists these pinned flows. Package retention publishes them, and decides which old epochs can be forgotten. HTTP
+// clients are asked to reconnect between requests, so that their load follows the rows.
 
 const (
 	examineEvery   = 5 * time.Second
-	rebalanceAfter = 7500 * time.Millisecond // a row that returns earlier costs no client a new connection
-	movedAtOnce    = 8192                    // connections that begin to drain after one examination
+	rebalanceAfter = 7500 * time.Millisecond // delay, so that a row that soon returns forces no client to reconnect
+	movedAtOnce    = 8192                    // most connections that start draining after one examination
 )
 
-// pinnedFlows is the state of the connections outside the rows of this node. Owned by run.
+// pinnedFlows tracks this node's connections whose rows belong to other nodes. Owned by run.
 type pinnedFlows struct {
 	ledger    *retention.Ledger
 	examining bool             // connections are being examined, outside the loop
 	due       bool             // one more examination is necessary, even without pinned flows
 	next      time.Time        // earliest time of the next examination
-	moved     []netip.AddrPort // clients of the connections that drain
+	moved     []netip.AddrPort // client addresses of the connections being drained
 }
 
 // PinnedFlows counts the connections of this node whose rows belong to other nodes.
 type PinnedFlows struct {
-	Published int // other nodes find them by their flows
-	Excess    int // beyond the limit of pinned flows: they depend on earlier epochs
+	Published int // published by flow hash, so that other nodes forward them here
+	Excess    int // over the publishing limit, so reachable only through earlier epochs
 }
 
 // observeFlows returns the pinned flows of all nodes, and whether some may be missing.
@@ -50,16 +50,16 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 	return s.ledger.Flows(), n.awaitsFlows(now)
 }
 
-// awaitsFlows includes those of a peer that is cut off. Its beacons may reach only this node, whose view
-// then keeps the others from resetting its connections.
+// awaitsFlows reports whether some node's pinned flows may still be unknown. A cut-off peer counts too: its beacons may
+// reach only this node, and this node's view then stops the others from resetting that peer's connections.
 func (n *Node) awaitsFlows(now time.Time) bool {
 	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
 }
 
 func (s *pinnedFlows) examineSoon() { s.due, s.next = true, time.Time{} }
 
-// tickPinnedFlows examines the connections while some may be outside the rows of this node, and
-// removes epochs that none depends on. It reports whether the Steering changed.
+// tickPinnedFlows starts an examination if this node may have pinned flows, and forgets epochs that no connection
+// depends on. It reports whether the Steering has changed.
 func (n *Node) tickPinnedFlows() (changed bool) {
 	if n.o.Cluster == nil {
 		return false
@@ -81,8 +81,8 @@ func (n *Node) tickPinnedFlows() (changed bool) {
 // steers reports whether this node sends and receives packets in tunnels.
 func (n *Node) steers() bool { return n.fastpath().Forwards() }
 
-// goneMembers returns a function that reports whether a member has lost its connections: it has
-// left, or neither gossip nor its fast path shows that it lives. Only the members of probed get heartbeats.
+// goneMembers returns a predicate that reports whether a member has lost its connections. That is so if it has left, or
+// if neither gossip nor heartbeats show it to be alive. Only members listed in probed are sent heartbeats.
 func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) func(steering.Member) bool {
 	states := map[string]api.PeerState{}
 	for _, p := range peers {
@@ -94,8 +94,8 @@ func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) f
 	}
 }
 
-// examine lists the pinned flows outside the loop, and publishes them. After drain.timeout it ends
-// the NAT flows of a drained node, as its workers close their connections.
+// examine lists the pinned flows in a separate goroutine, and publishes them. Once a node drain exceeds drain.timeout,
+// it also ends the NAT flows, just as the workers close their connections.
 func (n *Node) examine(epochs []steering.Epoch) {
 	s, began, steers, overdue := &n.pinned, n.o.Now(), n.steers(), n.nodeDrain.overdue
 	s.examining, s.due = true, false
@@ -113,12 +113,12 @@ func (n *Node) examine(epochs []steering.Epoch) {
 		n.doUnlessStopped(func() {
 			s.examining = false
 			if !s.due {
-				s.next = n.o.Now().Add(max(examineEvery, 100*took)) // 1 % of the time
+				s.next = n.o.Now().Add(max(examineEvery, 100*took)) // spend at most 1 % of the time examining
 			}
 			if err != nil {
 				s.due = true
 				n.log.Debug("list connections", "err", err)
-				return // without a record, other nodes keep the epochs
+				return // with nothing published, other nodes keep the old epochs
 			}
 			n.publishPinnedFlows(epochs, found, began)
 			s.rebalance(epochs, found, began)
@@ -151,9 +151,10 @@ func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Pinn
 	}
 }
 
-// rebalance selects the connections that drain: those whose epoch was replaced rebalanceAfter ago,
-// or is forgotten. Of more than movedAtOnce it takes a random choice, because tunnels stay in the list.
-// The next examination is in time for the others, and for the end of retention.FreshFor.
+// rebalance selects the connections to drain, namely those whose epoch is forgotten or was replaced at least
+// rebalanceAfter ago. If there are more than movedAtOnce, it picks at random, because tunnels never drain and would
+// otherwise fill the list every time. It also brings the next examination forward to when an epoch reaches the age
+// rebalanceAfter or retention.FreshFor.
 func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.PinnedFlow, now time.Time) {
 	s.moved = nil
 	for _, f := range found {
@@ -166,7 +167,7 @@ func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.Pinned
 		rand.Shuffle(len(s.moved), func(i, j int) { s.moved[i], s.moved[j] = s.moved[j], s.moved[i] })
 		s.moved = slices.Clone(s.moved[:movedAtOnce])
 	}
-	slices.SortFunc(s.moved, netip.AddrPort.Compare) // an unchanged list is not sent again
+	slices.SortFunc(s.moved, netip.AddrPort.Compare) // a stable order avoids resending an unchanged list
 	for _, e := range epochs {
 		for _, age := range []time.Duration{rebalanceAfter, retention.FreshFor} {
 			if at := s.ledger.Replaced(e.Digest()).Add(age); at.After(now) && at.Before(s.next) {

@@ -13,12 +13,13 @@ const primariesFile = "primaries.json" // in data_dir
 
 var primariesTopic = gossip.Topic[plan.Primaries]{Spec: gossip.Primaries}
 
-// primaries carries the results of plan.NextPrimaries to the other nodes, and to the next process. Owned by run.
+// primaries holds the result of plan.NextPrimaries, which is gossiped to the other nodes and saved for the next
+// process. Owned by run.
 type primaries struct {
 	current   plan.Primaries
 	published plan.Primaries
 	peers     gossip.Cache[plan.Primaries]
-	unsaved   chan plan.Primaries // has the newest value, if runSavePrimaries has not taken it yet
+	unsaved   chan plan.Primaries // holds the newest value until runSavePrimaries takes it
 }
 
 func (n *Node) loadPrimaries() (warning string) {
@@ -69,7 +70,7 @@ func (n *Node) primariesOfPeers() (all []plan.Primaries) {
 	return all
 }
 
-// runSavePrimaries writes the file beside the loop, so that a slow disk delays no failover.
+// runSavePrimaries writes primariesFile in the background, so that a slow disk never delays a failover.
 func (n *Node) runSavePrimaries(ctx context.Context) {
 	for ctx.Err() == nil || len(n.primaries.unsaved) > 0 {
 		select {

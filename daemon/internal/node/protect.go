@@ -10,10 +10,10 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// Without the programs in the kernel, the workers apply the section protect. They receive connections,
-// not segments.
+// If the BPF programs are not loaded, the workers enforce the protect section instead. They see only whole connections,
+// not individual segments.
 
-// protectProblems reports the setting that has no effect then.
+// protectProblems reports that protect.packets_per_second has no effect on TCP without the fast path.
 func protectProblems(s *Snapshot) []api.Problem {
 	if s.Fastpath.Loaded || len(s.Config.Listeners) == 0 || s.Config.Protect.PacketsPerSecond == 0 {
 		return nil
@@ -25,7 +25,8 @@ func protectProblems(s *Snapshot) []api.Problem {
 	}}
 }
 
-// protectNotes reports blocks and bans, a section that is not shared, and the settings that act later than usual.
+// protectNotes returns status notes about active blocks and bans, about a protect section that is ignored or applies
+// only to this node, and about limits that act only after the TCP handshake.
 func protectNotes(s *Snapshot) (notes []string) {
 	switch r := s.running; {
 	case r.owner != datadir.OwnedDocument || !r.fileProtects:
@@ -50,7 +51,7 @@ func protectNotes(s *Snapshot) (notes []string) {
 // Bans returns the bans of the cluster, by network.
 func (s *Snapshot) Bans() []api.Ban { return append([]api.Ban{}, s.banned.all...) }
 
-// BanOf returns the active ban of a client that lasts longest.
+// BanOf returns the longest-lasting active ban that covers client.
 func (s *Snapshot) BanOf(client netip.Addr) (longest api.Ban, banned bool) {
 	client = client.Unmap()
 	for _, b := range s.banned.all {
@@ -61,7 +62,7 @@ func (s *Snapshot) BanOf(client netip.Addr) (longest api.Ban, banned bool) {
 	return longest, banned && longestMatch(s.Config.Protect.Allow, client).Bits() < 0
 }
 
-// WhyBlocked names the ban or the entry of protect.block that drops the packets of a source; "": there is none.
+// WhyBlocked names the ban or the protect.block entry that drops packets from source, or returns "".
 func (s *Snapshot) WhyBlocked(source netip.Addr) string {
 	var why []string
 	if b, banned := s.BanOf(source); banned {
@@ -78,7 +79,7 @@ func (s *Snapshot) WhyBlocked(source netip.Addr) string {
 	return strings.Join(why, "; ")
 }
 
-// longestMatch returns the longest prefix that contains an address. Without one, its Bits are -1.
+// longestMatch returns the longest prefix that contains a. If there is none, the result's Bits is -1.
 func longestMatch(all []netip.Prefix, a netip.Addr) (longest netip.Prefix) {
 	for _, p := range all {
 		if p.Contains(a) && p.Bits() > longest.Bits() {

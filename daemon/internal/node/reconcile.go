@@ -48,9 +48,8 @@ func (n *Node) observeAll() plan.Observed {
 	return f
 }
 
-// updateTargets sends the targets of a new configuration to the monitor. It comes before
-// the workers receive health, because the monitor reports saved results only for current
-// targets.
+// updateTargets sends the monitor the health check targets of a new configuration. It must run before health is sent to
+// the workers, because the monitor reports saved results only for its current targets.
 func (n *Node) updateTargets() {
 	c := n.running.config
 	if n.o.Monitor == nil || n.probing == c {
@@ -87,7 +86,7 @@ func (n *Node) observe() plan.Observed {
 	}
 	now := n.fastpath()
 	if now.Forwards() != n.observed.fastpath.Forwards() {
-		n.datapath.force = true // protect moves between XDP and the sockets
+		n.datapath.force = true // enforcement of protect moves between XDP and the sockets
 	}
 	n.observed.fastpath = now
 	f.Fastpath = n.observed.fastpath.Mode
@@ -122,11 +121,13 @@ func (n *Node) observe() plan.Observed {
 	return f
 }
 
-// firstProbesTime is how long a pool with a new check waits for the first results of all backends before it prefers those
-// that have passed. Otherwise the fastest one would get all traffic for a moment, and the keys of a hash would move.
+// firstProbesTime is how long a pool with a new check waits for first results from all its backends before it prefers
+// those that have passed. Without the wait, the first backend to pass would briefly get all traffic, and hashed keys
+// would move.
 const firstProbesTime = 250 * time.Millisecond
 
-// hasNewCheck reports whether all backends of a pool begin without a result. before may be nil.
+// hasNewCheck reports whether p's check is new or changed compared with before, so that none of its backends has a
+// result yet. before may be nil.
 func hasNewCheck(p *config.Pool, before *config.Config) bool {
 	if p.Check == nil || before == nil {
 		return p.Check != nil
@@ -135,11 +136,12 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 	return old == nil || len(old.Backends) == 0 || !reflect.DeepEqual(old.Check, p.Check)
 }
 
-// withoutNewChecks removes the pools from up that still wait for their first results; see firstProbesTime.
+// withoutNewChecks deletes from up the pools that are still waiting for their first check results; see firstProbesTime.
 func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
 	n.newChecks.expire(n.o.Now())
 	for _, p := range n.running.config.Pools {
-		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy } // it would outrank the omitted ones
+		// A busy backend would outrank those omitted from up.
+		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy }
 		if _, isNew := n.newChecks[p.Name]; isNew && up[p.Name].Len() < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
 			delete(up, p.Name)
 		}
@@ -147,7 +149,8 @@ func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.B
 	return up
 }
 
-// disputes returns the backends that fail their check only on this node, if it has services.
+// disputes returns the backends whose check fails only on this node. It returns none unless the configuration has L4
+// services.
 func disputes(o Options, c *config.Config, health map[lb.BackendID]lb.Health) plan.Disputes {
 	if len(c.Services) == 0 {
 		return plan.Disputes{}
@@ -160,8 +163,8 @@ func disputes(o Options, c *config.Config, health map[lb.BackendID]lb.Health) pl
 	return plan.Disputes{}
 }
 
-// applyDesired sends each part of the node what changed. Workers receive health before the
-// datapath moves flows.
+// applyDesired sends each component the part of d that has changed. The workers receive backend health before the
+// datapath moves any flows.
 func (n *Node) applyDesired(d plan.Desired) {
 	first := n.applied == nil
 	if first {
@@ -188,7 +191,7 @@ func (n *Node) applyDesired(d plan.Desired) {
 	n.applied = &d
 }
 
-// informPeers sends what changed to the cluster and to the hosts of the LAN.
+// informPeers announces changes in d to the cluster, and to the hosts on the LAN.
 func (n *Node) informPeers(d plan.Desired, first bool) {
 	if c := n.o.Cluster; c != nil {
 		if first || d.Weight != n.applied.Weight {
@@ -213,8 +216,8 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 	n.announce(d)
 }
 
-// steer applies the steering. While the workers switch to an update, the supervisor may close sockets.
-// Then steering waits for the end of the change, which reconciles again.
+// steer applies s to the datapath. While the workers switch to an update, the supervisor may close sockets, so steer
+// then does nothing. The end of that change triggers another reconcile.
 func (n *Node) steer(s steering.Steering) {
 	if n.o.Datapath == nil {
 		n.datapath.force = false
@@ -250,7 +253,7 @@ func (n *Node) steer(s steering.Steering) {
 	}
 }
 
-// hasClosedSocket reports whether used has a descriptor that open lacks.
+// hasClosedSocket reports whether used contains a socket descriptor that is missing from open.
 func hasClosedSocket(used, open []steering.SteeredBind) bool {
 	isOpen := map[int]bool{}
 	for _, b := range open {
@@ -263,7 +266,7 @@ func hasClosedSocket(used, open []steering.SteeredBind) bool {
 	})
 }
 
-// sameState is faster than reflect.DeepEqual for many backends.
+// sameState compares two states. With many backends it is faster than reflect.DeepEqual.
 func sameState(a, b state.State) bool {
 	return a.Draining == b.Draining && a.Cut == b.Cut && a.Partitioned == b.Partitioned &&
 		maps.Equal(a.Health, b.Health) && maps.Equal(a.Listeners, b.Listeners) &&

@@ -9,15 +9,15 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// An edit that a reload has refused stays in the file, where an upgrade or a start after a crash would find it. So data_dir
-// remembers the refusal until a reload passes the review.
+// When a reload rejects an edit, the edit is still in the file, and an upgrade or a restart after a crash would pick it
+// up. data_dir therefore records the rejection until a later reload passes the review.
 
-// editID is the first line of that record. It no longer matches if either text changes.
+// editID returns the first line of the rejection record. It identifies the edit by digests of the old and the new text.
 func editID(from, to []byte) []byte {
 	return fmt.Appendf(nil, "%x %x\n", sha256.Sum256(from), sha256.Sum256(to))
 }
 
-// saveVerdict records the harm for which a reload is refused, or that there is none.
+// saveVerdict records the harm for which a reload was rejected, or clears the record if there is none.
 func (lc *Lifecycle) saveVerdict(now, then running, harm config.Errors) {
 	var record []byte
 	if len(harm) > 0 && !bytes.Equal(now.settings, then.settings) {
@@ -28,7 +28,7 @@ func (lc *Lifecycle) saveVerdict(now, then running, harm config.Errors) {
 	}
 }
 
-// checkRefused returns an error if the last reload has refused this edit of the file.
+// checkRefused returns an error if the last reload rejected exactly this edit of the file.
 func checkRefused(dir datadir.Dir, from, to []byte) error {
 	record, _ := dir.ReadRefused() // an unreadable record must not prevent a start
 	harm, found := bytes.CutPrefix(record, editID(from, to))

@@ -15,10 +15,11 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// After a reload the file is in force, or the reload has failed and changed nothing (docs/decisions/0088).
+// A reload is all or nothing: either the whole file takes effect, or nothing changes (docs/decisions/0088).
 
-// Reload reads the file again, for SIGHUP and `lbctl config reload`. If the result has Upgrade, the file is only checked.
-// The caller then starts another supervisor, whose State gets ReloadedBy, or Revoke after a failure.
+// Reload reads the file again, for SIGHUP and `lbctl config reload`. If the result's Upgrade is set, the change needs
+// new processes and the file was only checked. The caller then starts a new supervisor, which calls State.ReloadedBy,
+// or State.Revoke if it fails.
 func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
 		next = now.source
@@ -27,8 +28,8 @@ func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.Chang
 	}})
 }
 
-// ReloadBeforeRestart applies those parts of the file that need no new supervisor. Like the start that follows, it
-// refuses only what a reload has refused before.
+// ReloadBeforeRestart applies the parts of the file that need no new supervisor. Like the restart that follows, it
+// skips the review and rejects only an edit that an earlier reload has rejected.
 func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
 	_, err := lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
 		next = now.source
@@ -60,7 +61,7 @@ func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
 	return nil
 }
 
-// notInForce says which files on the disk the workers do not get.
+// notInForce returns messages about files on disk whose contents the workers do not use.
 func (r running) notInForce() []string {
 	lines := fileTroubles(r.badFiles)
 	if copies := r.compareDisk(diskCopies{}); len(copies.differing) > 0 {
@@ -69,8 +70,8 @@ func (r running) notInForce() []string {
 	return lines
 }
 
-// ignoredChanges returns the paths at which the objects that the file still has differ from the shared configuration. It omits
-// their values, because `lbd reload` writes to a log.
+// ignoredChanges returns the configuration paths at which the objects left in the file differ from the shared
+// configuration. It omits the values, because `lbd reload` writes to a log.
 func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all []string, err error) {
 	if !r.fileHasObjects && !r.fileProtects {
 		return nil, nil
@@ -87,7 +88,7 @@ func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all
 	return all, nil
 }
 
-// setting is a key with two values.
+// setting is a configuration key with its value at startup and its new value.
 type setting struct {
 	key         string
 	booted, now any
@@ -102,15 +103,16 @@ func changedKeys(all ...setting) (keys []string) {
 	return keys
 }
 
-// restartKeys returns the changed keys by which a new supervisor would find the state of this one, or lbctl the new supervisor.
+// restartKeys returns the changed keys that need a full restart. A new supervisor uses these keys to find its
+// predecessor's state, and lbctl uses them to find the supervisor.
 func restartKeys(booted, c *config.Config) []string {
 	if booted.Node.RunDir != c.Node.RunDir {
-		return []string{"node.run_dir"} // the default of admin.socket follows
+		return []string{"node.run_dir"} // the default admin.socket changes with it, so name only the cause
 	}
 	return changedKeys(setting{"fastpath.pins", booted.Fastpath.Pins, c.Fastpath.Pins}, setting{"admin.socket", booted.Admin.Socket, c.Admin.Socket})
 }
 
-// upgradeKeys returns the keys whose values only new processes can apply.
+// upgradeKeys returns the changed keys that only new processes can apply.
 func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
 	b, node := lc.booted, c.Node
 	node.Weight = b.Node.Weight // a new weight needs only a new epoch
@@ -127,7 +129,7 @@ func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
 	), lc.workers.Unapplied(c)...)
 }
 
-// checkUpgrade finds most reasons for which new processes would fail, before lbd starts any.
+// checkUpgrade catches most of the errors that would make new processes fail, before lbd starts any.
 func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error {
 	if _, err := lc.dataDir.Read(now.generation); err != nil {
 		return because(err, Unwritable, datadir.WriteHint, "the reload needs new processes, and could not return to generation %s if they fail", now.name())
@@ -135,13 +137,13 @@ func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error 
 	return lc.rehearse(ctx, now, then)
 }
 
-// SavedGeneration returns the argument of State.Revoke that restores the running settings.
+// SavedGeneration returns the generation to pass to State.Revoke in order to restore the running settings.
 func (lc *Lifecycle) SavedGeneration() Generation { return lc.current().generation }
 
-// ReloadedBy records that this supervisor starts to complete the reload of a user. The caller replaces the workers.
+// ReloadedBy records that this supervisor was started to complete user's reload. The caller must replace the workers.
 func (s *State) ReloadedBy(user string, force bool) { s.reloadedBy, s.forced = user, force }
 
-// Revoke replaces the settings of the file by those of a saved generation, because new processes have failed with them.
+// Revoke falls back on the settings of a saved generation, after new processes have failed with the file's settings.
 func (s *State) Revoke(back Generation, why error) error {
 	r, err := s.dir.Read(back)
 	if err != nil {
@@ -152,7 +154,7 @@ func (s *State) Revoke(back Generation, why error) error {
 	return err
 }
 
-// reloadProblems reports a file that is not in force.
+// reloadProblems reports that the configuration file is not fully in force, if so.
 func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 	file := now.file
 	switch r := lc.reload; {
@@ -164,14 +166,14 @@ func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 	case !settled:
 		return nil
 	}
-	if keys := lc.upgradeKeys(now.listed); keys != nil { // lbd has read the file without a reload, as after a crash
+	if keys := lc.upgradeKeys(now.listed); keys != nil { // lbd read the file without a reload, for example after a crash
 		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("the running processes do not apply %s of %s", strings.Join(keys, ", "), file),
 			Do: "run `lbctl config reload`"}}
 	}
 	return nil
 }
 
-// failedReload returns the record of an error of the file.
+// failedReload returns the Reload that describes err.
 func (lc *Lifecycle) failedReload(err error) Reload {
 	r := Reload{Time: lc.now(), Text: api.Public(err)}
 	if e, ok := errors.AsType[*Error](err); ok {
@@ -180,26 +182,27 @@ func (lc *Lifecycle) failedReload(err error) Reload {
 	return r
 }
 
-// wholeFile is a draft with its settings.
+// wholeFile is a draft that contains settings as well as objects, as text and parsed.
 type wholeFile struct {
 	text   []byte
 	config *config.Config
 }
 
-// splitOwnFile returns a draft with only the objects if it has the settings of this node, as they run or as its file has them.
-// Other settings stay in it, so that the parser rejects them. whole is zero in that case.
+// splitOwnFile lets an operator apply a whole configuration file. If the draft's settings equal this node's, either the
+// running ones or those in its file, it returns a draft with only the objects. Otherwise it returns the draft unchanged
+// and a zero whole, so that the parser rejects the settings.
 func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole wholeFile, err error) {
 	if len(config.Settings(d.Text)) == 0 {
 		return d, wholeFile{}, nil
 	}
 	now := lc.current()
 	whole.text, err = config.Expand(d.Name, d.Text, os.LookupEnv)
-	onDisk, _ := lc.origin.readFor(datadir.OwnedDocument) // the next reload reports an error
+	onDisk, _ := lc.origin.readFor(datadir.OwnedDocument) // the next reload will report any error
 	settings := config.Settings(whole.text)
 	if !slices.ContainsFunc([][]byte{now.settings, onDisk}, func(own []byte) bool { return bytes.Equal(config.Settings(own), settings) }) {
 		return d, wholeFile{}, nil
 	}
-	if err == nil { // errors get the lines of the whole file
+	if err == nil { // parse the whole file, so that errors carry its line numbers
 		whole.config, err = source{owner: datadir.OwnedFile, file: d.Name, settings: whole.text}.parse(lc.origin.Filters, now.listed)
 	}
 	if err != nil {

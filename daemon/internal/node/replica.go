@@ -19,27 +19,29 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// verdictTime is how long a command that gossip carries waits for the results of other nodes.
+// verdictTime is how long a command sent by gossip waits for the other nodes' results.
 const verdictTime = 5 * time.Second
 
 var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 
-// ConfigStatus is what a node publishes about its configuration, for the status of the others. While the node reports
-// its revision in the store, Runs, Document, Revision and Objects are zero, so that an edit causes no gossip.
+// ConfigStatus is what a node publishes about its configuration, for the other nodes to show in their status. While the
+// node can report its revision through the store, it leaves Runs, Document, Revision and Objects zero, so that edits
+// cause no gossip.
 type ConfigStatus struct {
-	Runs     Generation        `json:"runs,omitzero"`
-	Owner    datadir.Owner     `json:"owner"`
-	Document Generation        `json:"document,omitzero"` // zero if the file owns the objects
-	Revision state.Revision    `json:"revision,omitzero"`
-	Objects  string            `json:"objects,omitempty"` // digest of their text
-	Drift    *api.Drift        `json:"drift,omitempty"`
-	Epoch    uint64            `json:"epoch,omitempty"`   // digest of the current epoch
-	Listens  bool              `json:"listens,omitempty"` // its file owns listeners or services
-	Witness  bool              `json:"witness,omitempty"`
-	Store    string            `json:"store,omitempty"`    // result of storeKind, if a shared configuration owns the objects
-	Adoption uint64            `json:"adoption,omitempty"` // of its revision
-	Newest   state.Revision    `json:"newest,omitzero"`    // its revision, while a node that cannot read the store has an older one
-	Parts    map[string]string `json:"parts,omitempty"`    // see DiffersFrom
+	Runs     Generation     `json:"runs,omitzero"`
+	Owner    datadir.Owner  `json:"owner"`
+	Document Generation     `json:"document,omitzero"` // zero if the file owns the objects
+	Revision state.Revision `json:"revision,omitzero"`
+	Objects  string         `json:"objects,omitempty"` // digest of the objects' text
+	Drift    *api.Drift     `json:"drift,omitempty"`
+	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
+	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
+	Witness  bool           `json:"witness,omitempty"`
+	Store    string         `json:"store,omitempty"`    // result of storeKind; empty if the file owns the objects
+	Adoption uint64         `json:"adoption,omitempty"` // Revision.Adoption of the running revision
+	// Newest is the node's revision. It is set only while a peer that cannot read the store runs an older one.
+	Newest state.Revision    `json:"newest,omitzero"`
+	Parts  map[string]string `json:"parts,omitempty"` // see DiffersFrom
 
 	Alive bool `json:"-"`
 }
@@ -56,7 +58,7 @@ func (r running) local() sharedconfig.Local {
 	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
 	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
 	if r.isWitness() {
-		l.Released = math.MaxUint64 // no adoption on another node switches it
+		l.Released = math.MaxUint64 // so that no adoption on another node switches the witness over
 	}
 	return l
 }
@@ -67,7 +69,7 @@ func (r running) isWitness() bool {
 	return r.owner == datadir.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
 }
 
-// share takes the state of the replica, and publishes the ConfigStatus after a change. Called by run.
+// share reads the replica's state, and publishes this node's ConfigStatus if it has changed. Called by run.
 func (n *Node) share() {
 	if n.o.Cluster == nil {
 		return
@@ -110,7 +112,7 @@ func (n *Node) share() {
 	s.published = status
 }
 
-// status adds the fields that change with each edit.
+// status returns s with the fields filled in that change with each edit.
 func (r running) status(s ConfigStatus) ConfigStatus {
 	s.Runs, s.Revision, s.Objects = r.name(), r.revision, r.objectsDigest
 	s.Document = cmp.Or(r.revision.Generation, r.revision.Inherited)
@@ -127,7 +129,7 @@ func (n *Node) configStatuses() map[string]ConfigStatus {
 	return all
 }
 
-// ConfigStatuses returns those of a snapshot, with the revisions that the nodes report in the store.
+// ConfigStatuses returns s.ConfigStatuses, completed with the revisions that the nodes report through the store.
 func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]ConfigStatus {
 	if n.replica == nil || s.ConfigStatuses == nil {
 		return s.ConfigStatuses
@@ -137,7 +139,7 @@ func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]Confi
 	if n.replica.State().Err != nil {
 		return all
 	}
-	reports, _ := n.replica.Reports(ctx) // without them, the revisions are unknown
+	reports, _ := n.replica.Reports(ctx) // on an error, the revisions stay unknown
 	for name, r := range reports {
 		if one, ok := all[name]; ok && one.Runs.IsZero() {
 			one.Runs, one.Document, one.Revision = r.Runs.Generation, r.Runs.Generation, r.Runs
@@ -150,7 +152,7 @@ func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]Confi
 	return all
 }
 
-// documentProblems returns the nodes that may lack the newest revision.
+// documentProblems reports the nodes, including this one, that may lack the newest shared configuration.
 func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	all := outdatedProblems(s)
 	settled := s.Owner == datadir.OwnedDocument && !s.AwaitsDocument || s.Outdated != ""
@@ -174,8 +176,7 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	return all
 }
 
-// await returns the results of the other nodes when none of them may still change, or after
-// verdictTime.
+// await polls results until it no longer asks to wait, and returns the last results. It gives up after verdictTime.
 func (n *Node) await(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, verdictTime)
 	defer cancel()

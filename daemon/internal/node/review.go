@@ -16,15 +16,15 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// A valid configuration can still be a mistake. This file has the two questions that every change must answer: what is
-// suspicious about the result (notes), and what does it break that works now (harm). See docs/decisions/0105.
+// A valid configuration can still be a mistake, so every change is reviewed. The review reports what looks suspicious
+// in the result (notes), and what works now but would break (harm). See docs/decisions/0105.
 
 const (
 	forceHint = "add --force if that is intended"
 	emptyHint = "write `" + netlist.EmptyMark + "` into a list that is empty on purpose"
 )
 
-// Notes returns the notes about a result of Parse and the contents of its files.
+// Notes returns the notes about a parsed configuration, given the contents of its files.
 func (o Origin) Notes(c *config.Config, files map[string][]byte) config.Errors {
 	r := running{listed: c}
 	return o.notes(r.withContents(running{}, files), time.Now())
@@ -37,7 +37,7 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 	r.listed = cmp.Or(r.asWritten, r.listed)
 	var probed config.Errors
 	if o.Probe != nil {
-		probed, _ = o.Probe(r.listed, r.contents) // the parser and ReadFiles report what is invalid, with its place
+		probed, _ = o.Probe(r.listed, r.contents) // the parser and ReadFiles already report errors, with their positions
 	}
 	all := slices.Concat(r.invalidCertificates(at), r.blankLists(), probed, r.listed.Notes())
 	for _, h := range r.uncertified[:min(len(r.uncertified), words.MaxNamed)] {
@@ -46,7 +46,7 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 	return all
 }
 
-// review adds the notes to the result of an operator's edit, and rejects the edit if it does harm and is not forced.
+// review adds notes to the result of an operator's edit. It rejects a harmful edit unless --force is set.
 func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) error {
 	harm := lc.emptiedPools(now, then, e)
 	if !e.onlyBackends {
@@ -74,7 +74,7 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 		return nil
 	}
 	hint := forceHint
-	if e.action == reloadAction { // a signal has no flags
+	if e.action == reloadAction { // SIGHUP cannot carry --force, so name the command that can
 		hint = "run `lbctl config reload --force` if that is intended"
 		if names := lc.heldBackFiles(then); names != nil {
 			hint += ", which also applies the refused content of " + someFiles(names)
@@ -83,7 +83,7 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 	return fail(Rejected, harm[0].Hint+"; or "+hint, "the change is refused: %s. %s", harm.Public(), unchanged(now.name()))
 }
 
-// heldBackFiles returns the files on the disk whose contents only a forced reload applies.
+// heldBackFiles returns the files on disk whose new contents only a forced reload would apply.
 func (lc *Lifecycle) heldBackFiles(r running) []string {
 	if r.badFiles == nil {
 		return nil
@@ -98,7 +98,8 @@ func fileNote(file, hint, message string) *config.Error {
 	return note
 }
 
-// without removes the notes about faults that exist already. Those must block neither other edits nor their own repair.
+// without removes from notes those that are also in existing. A fault that is already there must block neither other
+// edits nor its own repair.
 func without(notes, existing config.Errors) config.Errors {
 	known := map[string]bool{}
 	for _, n := range existing {
@@ -107,7 +108,7 @@ func without(notes, existing config.Errors) config.Errors {
 	return slices.DeleteFunc(notes, func(n *config.Error) bool { return known[n.Message] })
 }
 
-// harmfulFiles returns the files on the disk whose new contents do harm, each with the reason.
+// harmfulFiles returns the files on disk whose new contents would do harm, mapped to the reason.
 func harmfulFiles(now, then running, at time.Time) map[string]string {
 	all := map[string]string{}
 	invalid := without(then.invalidCertificates(at), now.invalidCertificates(at))
@@ -129,7 +130,8 @@ func (r running) blankLists() (all config.Errors) {
 	return all
 }
 
-// emptiedLists compares each list with its previous content. A list at a new path succeeds those that the edit removes.
+// emptiedLists returns a fatal note for each network list that has become empty. A list at a new path is compared with
+// the lists that the edit removes.
 func emptiedLists(now, then running) (all config.Errors) {
 	var removed []string
 	if now.listed != nil {
@@ -147,7 +149,9 @@ func emptiedLists(now, then running) (all config.Errors) {
 	return all
 }
 
-// undoneRenewals finds the old copies that a deploy sends along with its text, by the dates in their contents.
+// undoneRenewals returns a fatal note for each certificate or revocation list that the edit would replace with an older
+// version. For example, a deploy may send its stale copy of a certificate that has since been renewed. It compares the
+// dates inside the files.
 func undoneRenewals(now, then running) (all config.Errors) {
 	if now.shared == then.shared {
 		return nil
@@ -160,7 +164,7 @@ func undoneRenewals(now, then running) (all config.Errors) {
 	return all
 }
 
-// supersedes reports whether a certificate or a revocation list is the renewal of another one.
+// supersedes reports whether renewed is a newer version of the certificate or revocation list old.
 func supersedes(renewed, old []byte) bool {
 	if bytes.Equal(renewed, old) {
 		return false
@@ -177,7 +181,8 @@ func (lc *Lifecycle) emptiedPools(now, then running, e edit) (all config.Errors)
 	before := newPoolView(now.config, s)
 	s.Health = maps.Clone(s.Health)
 	after := newPoolView(then.config, s)
-	maps.DeleteFunc(s.Health, func(id lb.BackendID, _ lb.Health) bool { // the edit may be the repair of a check
+	// Ignore the results of a changed check, which the edit may be fixing.
+	maps.DeleteFunc(s.Health, func(id lb.BackendID, _ lb.Health) bool {
 		a, b := before.pools[id.Pool], after.pools[id.Pool]
 		return a != b && a != nil && b != nil && !config.Equal(a.Check, b.Check)
 	})
@@ -209,7 +214,7 @@ func newPoolView(c *config.Config, s state.State) poolView {
 	return v
 }
 
-// serves reports whether a pool or one of its fallbacks has a backend that is neither down nor excluded.
+// serves reports whether a pool or one of its fallback pools has a backend that is neither down nor excluded.
 func (v poolView) serves(name string) bool {
 	for p := v.pools[name]; p != nil; p = v.pools[p.Fallback] { // the parser rejects a cycle
 		for _, b := range p.Backends {
@@ -221,7 +226,7 @@ func (v poolView) serves(name string) bool {
 	return false
 }
 
-// lostPools returns the pools whose traffic had a backend before, and has none afterwards.
+// lostPools returns the pools whose traffic had a usable backend before the change, and has none after it.
 func lostPools(before, after poolView) (names []string) {
 	for pools := range after.config.Destinations {
 		if i := slices.IndexFunc(pools, before.serves); i >= 0 && !slices.ContainsFunc(pools, after.serves) {

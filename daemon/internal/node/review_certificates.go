@@ -14,16 +14,16 @@ import (
 )
 
 const (
-	// clockSkew is how far in the future a certificate may begin, because the clock of this node may be late.
+	// clockSkew is how far in the future a certificate's validity may start, since this node's clock may be slow.
 	clockSkew = time.Hour
-	// lastMinutes is the remaining life below which a certificate no longer protects its names. A renewal that lacks one of
-	// them then takes over, before the others fail too.
+	// lastMinutes is how close to its expiry a certificate stops being protected from replacement. A renewal that drops
+	// one of its names is then accepted, because otherwise all the names would soon fail.
 	lastMinutes = 10 * time.Minute
 )
 
 const uncertifiedHint = "add a certificate with that name, or limit the route to plain HTTP with match.listener"
 
-// invalidCertificates returns a fatal note for each certificate file that peers reject because of its dates.
+// invalidCertificates returns a fatal note for each certificate file that has expired or is not yet valid.
 func (r running) invalidCertificates(at time.Time) (all config.Errors) {
 	seen := map[string]bool{}
 	for _, c := range r.pairs {
@@ -42,15 +42,17 @@ func (r running) invalidCertificates(at time.Time) (all config.Errors) {
 	return all
 }
 
-// coverage has the names for which a listener that terminates TLS has a certificate.
+// coverage records the host names for which a TLS listener has a certificate.
 type coverage struct {
 	listener *config.Listener
-	files    map[string]string // the file for each name, such as *.shop.example
+	files    map[string]string // maps a name, such as *.shop.example, to its certificate file
 	onDemand *config.ACMEOnDemand
-	unknown  bool // a program supplies certificates, or `lbd validate --skip-missing` lacks one
+	// unknown is set if the names cannot all be known, because a Go program supplies certificates or `lbd validate
+	// --skip-missing` skipped a file.
+	unknown bool
 }
 
-// coverages ignores the certificates that end before a time.
+// coverages returns the coverage of each TLS listener, ignoring certificates that expire before validAt.
 func (r running) coverages(validAt time.Time) (all []coverage) {
 	for _, l := range r.listed.Listeners {
 		if l.TLS == nil {
@@ -78,7 +80,7 @@ func (r running) coverages(validAt time.Time) (all []coverage) {
 	return all
 }
 
-// fileFor returns the certificate that a client gets for a name. One from a CA has no file.
+// fileFor returns the certificate file that serves name. The file is "" for an ACME certificate.
 func (c coverage) fileFor(name string) (file string, ok bool) {
 	if file, ok := c.files[name]; ok {
 		return file, true
@@ -99,10 +101,10 @@ func (c coverage) serves(r *config.Route) bool {
 	return c.listener.Protocol.HasRoutes() && (len(r.Match.Listener) == 0 || slices.Contains(r.Match.Listener, c.listener.Name))
 }
 
-// serverNames returns the names and wildcards that the clients of a route ask for, without regular expressions.
+// serverNames returns the host names and wildcards that a route matches, leaving out regular expressions.
 func serverNames(r *config.Route) (all []string) {
 	if r.Respond != nil && r.Respond.Status >= 400 {
-		return nil // the route turns its clients away in any case
+		return nil // the route rejects its clients anyway
 	}
 	names := r.Match.SNI
 	if len(names) == 0 {
@@ -122,8 +124,8 @@ type routedHost struct {
 	route int
 }
 
-// uncertifiedHosts returns the hosts of routes for which none of their HTTPS listeners has a certificate. It omits addresses
-// and names such as localhost, which usually serve probes by plain HTTP.
+// uncertifiedHosts returns the routed hosts for which none of the route's HTTPS listeners has a certificate. It omits
+// IP addresses and single-label names such as localhost, which usually serve probes over plain HTTP.
 func (r running) uncertifiedHosts() (all []routedHost) {
 	coverages, seen := r.coverages(time.Time{}), map[string]bool{}
 	for i, route := range r.listed.Routes {
@@ -154,7 +156,8 @@ func uncertifiedProblems(r running) []api.Problem {
 	return []api.Problem{{Subject: "certificate", Text: "is missing for " + words.SomeOf(names) + ", so HTTPS clients cannot reach the routes", Do: uncertifiedHint}}
 }
 
-// lostHosts returns a fatal note for each certificate that has hosts now which are still routed then, but have none.
+// lostHosts finds hosts that are still routed after a change but have lost their certificate. It returns a fatal note
+// for each certificate file that used to cover them.
 func lostHosts(now, then running, at time.Time) (all config.Errors) {
 	lost := lostNames(now, then, at.Add(lastMinutes), coverage.routedNames)
 	for _, file := range slices.Sorted(maps.Keys(lost)) {
@@ -163,8 +166,8 @@ func lostHosts(now, then running, at time.Time) (all config.Errors) {
 	return all
 }
 
-// lostImpliedHosts is lostHosts for the names that only a route for all hosts serves. lbd cannot know whether clients still use
-// them, and a renewal that drops an unused name must go through, so these notes are not fatal.
+// lostImpliedHosts is like lostHosts, but for names that only a catch-all route serves. Its notes are not fatal,
+// because lbd cannot know whether clients still use these names, and a renewal that drops an unused name must succeed.
 func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 	lost := lostNames(now, then, at, coverage.impliedNames)
 	for _, file := range slices.Sorted(maps.Keys(lost)) {
@@ -173,7 +176,8 @@ func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 	return all
 }
 
-// lostNames returns those of some names that lose their certificate, sorted, by the file that has them now.
+// lostNames returns the names that lose their certificate in the change from now to then, considering only those that
+// among returns. The names are sorted, and grouped by the file that covers them now.
 func lostNames(now, then running, validAt time.Time, among func(coverage, *config.Config, coverage) map[string]bool) map[string][]string {
 	before := now.coverages(validAt)
 	lost := map[string][]string{}
@@ -196,7 +200,8 @@ func lostNames(now, then running, validAt time.Time, among func(coverage, *confi
 	return lost
 }
 
-// impliedNames returns the names that had a certificate before, and that a listener serves without naming them.
+// impliedNames returns the previously certified names that the listener serves only through a catch-all route or its
+// default pool.
 func (c coverage) impliedNames(in *config.Config, before coverage) map[string]bool {
 	forAllHosts := func(r *config.Route) bool {
 		return c.serves(r) && len(r.Match.Host)+len(r.Match.SNI) == 0 && (r.Respond == nil || r.Respond.Status < 400)
@@ -213,8 +218,8 @@ func (c coverage) impliedNames(in *config.Config, before coverage) map[string]bo
 	return all
 }
 
-// routedNames returns the names for which a listener has routes or pools. A route for *.shop.example also stands for the
-// names below it that had a certificate before.
+// routedNames returns the names for which a listener has routes or pools. A wildcard route also counts for the
+// previously certified names below it. For example, *.shop.example includes www.shop.example.
 func (c coverage) routedNames(in *config.Config, before coverage) map[string]bool {
 	all := map[string]bool{}
 	for name := range c.listener.ServerNames {

@@ -6,7 +6,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// lostRoutes finds a text that keeps an HTTP listener but none of the routes, like a file that was cut off.
+// lostRoutes returns a fatal note if a change keeps an HTTP listener but removes all routes, as a truncated file would.
 func lostRoutes(before, after *config.Config) config.Errors {
 	if before == nil || len(before.Routes) == 0 || len(after.Routes) > 0 {
 		return nil
@@ -19,8 +19,8 @@ func lostRoutes(before, after *config.Config) config.Errors {
 	return nil
 }
 
-// deadEnds returns the pools without a usable backend to which an edit moves traffic that has one now. A new route may
-// begin with an empty pool. listed is the configuration of after, as it was before discovery.
+// deadEnds finds traffic that has a usable backend now, but that an edit moves to pools without one, and returns those
+// pools. A new route may start with an empty pool. listed is after's configuration without discovered backends.
 func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 	dead := map[string]bool{}
 	for pools := range after.config.Destinations {
@@ -47,7 +47,8 @@ func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 // A sender identifies a route, a listener or a service across an edit.
 type sender struct{ kind, name string }
 
-// poolsBySender lists a route under both its name and its conditions, because the edit may change either.
+// poolsBySender returns the pools to which each route, listener and service sends traffic. A route appears under both
+// its name and its match conditions, because an edit may change either.
 func poolsBySender(c *config.Config) map[sender][]string {
 	all := map[sender][]string{}
 	for _, r := range slices.Backward(c.Routes) { // the first of two equal routes gets the requests

@@ -17,9 +17,10 @@ import (
 // noEarlierText is the hint for a rollback when only files have changed.
 const noEarlierText = "a rollback keeps the current certificates and lists, and `lbctl config put` replaces them; " + historyHint
 
-// Rollback creates a new generation with the text of an earlier one; "": the text before the last edit. It keeps the current
-// files, because nobody who undoes the edit of a route means to undo a renewal or a revocation. It also ends a pending
-// confirmation, because the request proves that operators can still reach the node.
+// Rollback creates a new generation with the text of generation to. If to is "", it uses the text from before the last
+// edit. It keeps the current files, because an operator who undoes a route change does not mean to undo a certificate
+// renewal or a revocation. It also ends a pending confirmation, because the request proves that operators can still
+// reach the node.
 func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := lc.origin.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
@@ -55,13 +56,13 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 	}})
 }
 
-// withEarlierText returns the running source with the text of a generation. If that names files which are no longer in use,
-// each gets the last content that it had. history yields the earlier sets, newest first.
+// withEarlierText returns the running source with the text of an earlier generation. If that text names files that are
+// no longer in use, each is restored with its most recent content. history yields the earlier file sets, newest first.
 func (lc *Lifecycle) withEarlierText(now running, text []byte, of Generation, history iter.Seq[*sharedfiles.Set]) source {
 	next := now.withDraft(api.Draft{Text: text, Name: "generation " + of.String()})
 	c, err := next.parse(lc.origin.Filters, now.listed)
 	if err != nil {
-		return next // build reports it
+		return next // build will report the error
 	}
 	isKnown := func(name string) bool {
 		_, ok := next.sharedFile(name)
@@ -85,8 +86,8 @@ func (lc *Lifecycle) withEarlierText(now running, text []byte, of Generation, hi
 	return next
 }
 
-// savedSets yields the sets of the generations in data_dir, newest first. It ends at one that is lost, because the older
-// ones may have outdated contents.
+// savedSets yields the shared file sets of the generations in data_dir, newest first. It stops at the first unreadable
+// set, because older ones may have outdated contents.
 func (lc *Lifecycle) savedSets(yield func(*sharedfiles.Set) bool) {
 	for _, g := range slices.Backward(lc.dataDir.List()) {
 		r, err := lc.dataDir.Read(g)
@@ -99,7 +100,8 @@ func (lc *Lifecycle) savedSets(yield func(*sharedfiles.Set) bool) {
 	}
 }
 
-// abandon ends a trial, and also restores its files. The cluster never received the change, so that needs no store.
+// abandon reverts an unconfirmed change, including its files. It needs no store, because the cluster never received the
+// change.
 func (lc *Lifecycle) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true, decided: true,
 		next: func(now running) (source, error) {
@@ -126,7 +128,7 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 		return api.ChangeResult{}, fail(NotFound, historyHint+"; use a full name, such as 42@edge-1",
 			"there is no generation %q in the history", to)
 	case to == "":
-		a.Match = cmp.Or(a.Match, all[0].Generation.String()) // or it would also undo an edit that comes first
+		a.Match = cmp.Or(a.Match, all[0].Generation.String()) // otherwise a concurrent edit would be undone too
 	}
 	text, err := lc.replica.Text(ctx, all[i])
 	if err != nil {
@@ -154,8 +156,8 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 		}})
 }
 
-// previous returns the newest generation before the running one that has other objects. It
-// skips generations that changed only settings or files, because a rollback restores objects.
+// previous returns the newest earlier generation whose objects differ from the running ones. It skips generations that
+// changed only settings or files, because a rollback restores only objects.
 func (lc *Lifecycle) previous(now running) (Generation, error) {
 	for _, g := range slices.Backward(lc.dataDir.List()) {
 		if g.Compare(now.generation) >= 0 {

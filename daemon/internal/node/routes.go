@@ -10,16 +10,16 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// routes is what the speaker has.
+// routes records what was last passed to the BGP speaker.
 type routes struct {
 	sent      bool
 	routers   *config.BGPSettings
 	addresses []netip.Addr
 }
 
-// announceRoutes sends the speaker what changed. After a restart of lbd, the routers may still have
-// the routes of the previous process, so a node that is not ready yet first waits for its
-// workers.
+// announceRoutes passes changed routes to the BGP speaker. After lbd restarts, the routers may still hold the previous
+// process's routes. A starting node therefore briefly waits for its workers, instead of withdrawing those routes
+// because it is not ready yet.
 func (n *Node) announceRoutes(d plan.Desired) {
 	r := &n.routes
 	if n.o.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {
@@ -33,12 +33,12 @@ func (n *Node) announceRoutes(d plan.Desired) {
 
 func (n *Node) isStarting() bool { return n.o.Now().Sub(n.started) < slotsGoneAfter }
 
-// tickRoutes reports whether the speaker waits no longer for the workers.
+// tickRoutes reports whether announceRoutes has waited long enough for the workers, and should run now.
 func (n *Node) tickRoutes() bool {
 	return n.o.Speaker != nil && !n.routes.sent && !n.isStarting()
 }
 
-// Routers returns the sessions with routers, by name.
+// Routers returns the BGP sessions, sorted by name.
 func (n *Node) Routers() []api.BGPPeer {
 	if n.o.Speaker == nil {
 		return []api.BGPPeer{}
@@ -46,7 +46,7 @@ func (n *Node) Routers() []api.BGPPeer {
 	return n.o.Speaker.Peers()
 }
 
-// routerSamples returns the state of the sessions with routers.
+// routerSamples returns metrics about the BGP sessions.
 func routerSamples(peers []api.BGPPeer) []stats.Sample {
 	var all []stats.Sample
 	for _, p := range peers {

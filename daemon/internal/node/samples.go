@@ -99,10 +99,11 @@ func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
 	return all
 }
 
-// maxLoadSamples bounds the backends with metrics of their requests. Each has about 25 series.
+// maxLoadSamples limits how many backends get request metrics. Each backend adds about 25 series.
 const maxLoadSamples = 500
 
-// loadSamples returns the requests of the backends that workers use. Of too many, it selects those with the most failures, then with the most requests.
+// loadSamples returns request metrics for the backends that workers use. If there are more than maxLoadSamples, it
+// keeps those with the most failures, and then those with the most requests.
 func loadSamples(loads []stats.BackendLoad) (all []stats.Sample) {
 	loads = slices.DeleteFunc(slices.Clone(loads), func(l stats.BackendLoad) bool { return l.Workers == 0 })
 	slices.SortStableFunc(loads, func(a, b stats.BackendLoad) int {
@@ -121,7 +122,7 @@ func loadSamples(loads []stats.BackendLoad) (all []stats.Sample) {
 	return all
 }
 
-// sourceSamples returns the state of discovery.
+// sourceSamples returns metrics about the discovery sources.
 func sourceSamples(sources []api.SourceStatus) []stats.Sample {
 	var all []stats.Sample
 	for _, src := range sources {
@@ -153,7 +154,8 @@ func clusterSamples(s *Snapshot) []stats.Sample {
 	return all
 }
 
-// modeSamples returns 1 for the current mode of the fast path.
+// modeSamples returns metrics about the fast path: its mode (1 for the current one, 0 for the others), its VIPs and
+// slots, and the node's weight.
 func modeSamples(s *Snapshot) []stats.Sample {
 	var all []stats.Sample
 	for _, mode := range []string{"native", "generic", "sk_lookup", "off"} {

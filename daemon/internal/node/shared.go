@@ -14,7 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// revisionTime is how long an edit waits for the other nodes, in addition to four times its own duration.
+// revisionTime is the base timeout for the other nodes to apply an edit. Four times the edit's duration on this node is
+// added to it.
 const revisionTime = 20 * time.Second
 
 // changeShared executes an edit of the cluster's shared configuration, and waits for its result on all nodes.
@@ -28,15 +29,16 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	if e.Match != "" {
 		q.Outdated = func(head sharedconfig.Entry) bool { return e.Match != head.Generation.String() }
 	}
-	var askPeers func() []api.NodeResult // after Edit, so that other edits need not wait
+	var askPeers func() []api.NodeResult // called after Edit returns, so that other edits need not wait
 	e.rehearsed = func(then running, adoption uint64) {
 		askPeers = func() []api.NodeResult { return lc.askPeers(ctx, then, adoption, took) }
 	}
 	result, err := lc.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
-		// Usually the workers build only the result, which contains the head. A trial needs the head to revert to.
+		// Usually the workers need not build the head revision first, because the edit's result includes it. A trial
+		// does need it, as the revision to revert to.
 		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
-			_ = lc.applyRevision(ctx, a.Head) // the edit may be the fix for an error
+			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may be the fix for it
 		}
 		done, err = lc.attempt(ctx, e, a)
 		took = time.Since(began)
@@ -48,7 +50,7 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	if err != nil {
 		return api.ChangeResult{}, lc.storeError(err)
 	}
-	if result.Committed { // also if the response of the store was lost, or this node could not save the revision
+	if result.Committed { // true even if the store's response was lost, or this node could not save the revision
 		done.Generation, done.Changed, done.DryRun = result.Revision.Generation, true, e.DryRun
 	}
 	if !e.DryRun && done.Trial == nil {
@@ -63,8 +65,8 @@ func onWitness(k Kind) error {
 	return fail(k, "use a node that serves", "this node is a witness, because its file has `listeners: {}`")
 }
 
-// attempt applies an edit to the newest revision, lets the workers build the result, and commits it. A change that
-// needs a confirmation takes the lock instead, and stays on this node.
+// attempt applies an edit to the newest revision, has the workers build the result, and commits it. An edit with
+// --confirm is not committed yet: it takes the store's lock, and runs only on this node.
 func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (api.ChangeResult, error) {
 	if err := lc.changes.acquire(ctx); err != nil {
 		return api.ChangeResult{}, err
@@ -110,8 +112,8 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 	return done, err
 }
 
-// baseOf returns the configuration that an edit changes. It differs from the running one if the node has not applied
-// the head, or adopts it.
+// baseOf returns the configuration to which an edit is applied. This is the running one, unless the node has not
+// applied the store's head revision yet or is adopting it.
 func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (base running, err error) {
 	base = now
 	if !now.local().Needs(head) {
@@ -140,8 +142,8 @@ func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head share
 	return base, nil
 }
 
-// baseAt returns the running configuration with the source of the head. If the files of that are lost, only an edit that
-// brings its own can follow.
+// baseAt returns the running configuration with the head revision as its source. If that revision's files are lost, it
+// succeeds only for an edit that replaces them.
 func (lc *Lifecycle) baseAt(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
 	files, err := lc.replica.Files(ctx, head.Entry)
 	if e.replaces && (errors.Is(err, sharedfiles.ErrKey) || errors.Is(err, sharedconfig.ErrNotKept)) {
@@ -151,14 +153,15 @@ func (lc *Lifecycle) baseAt(ctx context.Context, e edit, now running, head share
 	return now, err
 }
 
-// abandoned reports whether all nodes have returned from the shared configuration to their files, which are therefore newer.
+// abandoned reports whether all nodes have released the shared configuration and gone back to their own files, which
+// are therefore newer.
 func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
 	if now.released == 0 || lc.peerHoldsDocument() {
 		return false
 	}
-	reports, err := lc.replica.Reports(ctx) // they include the nodes that are stopped
+	reports, err := lc.replica.Reports(ctx) // includes stopped nodes
 	for name, r := range reports {
-		gone := r.Removed && now.released == head.Generation.Counter // else the shared configuration has edits that this node never ran
+		gone := r.Removed && now.released == head.Generation.Counter // a removed node still counts if it ran edits that this node never did
 		if name != lc.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
 		}
@@ -166,8 +169,8 @@ func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconf
 	return err == nil
 }
 
-// NoteRemoval records that an operator takes a node out of the cluster, so that its shared configuration no longer counts as in
-// use; "": this node.
+// NoteRemoval records that an operator has removed a node from the cluster, so that it no longer counts as using the
+// shared configuration. An empty name means this node.
 func (lc *Lifecycle) NoteRemoval(ctx context.Context, name string) {
 	if lc.replica != nil {
 		lc.replica.Remove(ctx, cmp.Or(name, lc.booted.Node.Name))
@@ -186,7 +189,7 @@ func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 	return s
 }
 
-// applyRevision switches to a revision of the cluster, unless the node runs it or a newer one.
+// applyRevision switches to a revision from the store, unless the node already runs it or a newer one.
 func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document) error {
 	if !lc.current().local().Needs(d) {
 		return nil
@@ -209,7 +212,8 @@ func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document)
 	return errors.New(rejection(err))
 }
 
-// joinDocument switches a node whose file owns the objects to the shared configuration of its cluster, if it follows one.
+// joinDocument switches a node whose file owns the objects to its cluster's shared configuration, if the node is meant
+// to follow that.
 func (lc *Lifecycle) joinDocument(ctx context.Context) error {
 	if lc.isAlone() || lc.current().owner != datadir.OwnedFile {
 		return nil
@@ -218,14 +222,15 @@ func (lc *Lifecycle) joinDocument(ctx context.Context) error {
 	return lc.storeError(err)
 }
 
-// awaitRevision returns the results of the nodes; took is the time that this node needed.
+// awaitRevision waits for all nodes to apply r, and returns their results. took is how long this node needed, which
+// scales the timeout.
 func (lc *Lifecycle) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
 	defer cancel()
 	return lc.replica.Await(ctx, r)
 }
 
-// storeError adds the kind and the fix to an error of package sharedconfig.
+// storeError converts an error from package sharedconfig into an Error with a Kind and a hint.
 func (lc *Lifecycle) storeError(err error) error {
 	var unknown *sharedconfig.UnknownError
 	now := lc.current()

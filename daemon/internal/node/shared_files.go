@@ -17,10 +17,12 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// A shared configuration includes the contents of the files that it names (config.SharedFiles). They come from the client
-// that makes an edit, or from the node that adopts its file. If a content is missing, each node reads that file from its own disk.
+// A shared configuration includes the contents of the files that it names (config.SharedFiles). They come from the
+// client that makes an edit, or from the node whose file is adopted. If a file is not included, each node reads it from
+// its own disk.
 
-// errNotSent keeps a client from naming a file that only lbd may read.
+// errNotSent rejects a file that the client named but did not send. Otherwise a client could use files that only lbd is
+// allowed to read.
 var errNotSent = errors.New("lbctl found no such file that it may read, and the shared configuration lacks it")
 
 // PutFiles replaces the contents of files that the shared configuration names.
@@ -53,7 +55,7 @@ func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a 
 		}})
 }
 
-// commandWith returns the text that identifies an edit with files.
+// commandWith appends the digests of files to command, so that the result identifies an edit together with its files.
 func commandWith(command string, files map[string]api.File) string {
 	var b strings.Builder
 	b.WriteString(command)
@@ -63,7 +65,8 @@ func commandWith(command string, files map[string]api.File) string {
 	return b.String()
 }
 
-// NamedFiles returns the files that a client sends with a text. There are none if the text is invalid, which its edit reports.
+// NamedFiles returns the files that a client should send along with a draft. It returns none for an invalid draft,
+// since the edit itself will report the error.
 func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
 	now := lc.current()
 	named := api.NamedFiles{Names: []string{}, Directory: filepath.Dir(now.file)}
@@ -78,7 +81,7 @@ func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
 	return named
 }
 
-// withSent returns the source with files that replace those of its set.
+// withSent returns s with files recorded as replacements for its shared files. Unchanged files are left out.
 func (s source) withSent(files map[string]api.File) source {
 	s.sent = map[string]api.File{}
 	for name, f := range files {
@@ -89,7 +92,7 @@ func (s source) withSent(files map[string]api.File) source {
 	return s
 }
 
-// sharedFile returns a file that does not come from the disk.
+// sharedFile looks up a file among those sent with the edit, and then among the shared files. It never reads the disk.
 func (s source) sharedFile(name string) (api.File, bool) {
 	if f, ok := s.sent[name]; ok {
 		return f, true
@@ -98,8 +101,8 @@ func (s source) sharedFile(name string) (api.File, bool) {
 	return f, ok
 }
 
-// shareable returns the contents of the files for an adoption or a backup. There are none if they exceed the bound; each node
-// then needs its own copies.
+// shareable returns the file contents to include in an adoption or a backup. It returns nil if they exceed
+// api.MaxSharedBytes, and each node then needs its own copies.
 func (r running) shareable() map[string]api.File {
 	all, total := map[string]api.File{}, 0
 	for name := range r.listed.SharedFiles(r.contents) {
@@ -114,7 +117,8 @@ func (r running) shareable() map[string]api.File {
 	return all
 }
 
-// sealFiles gives r the set of exactly those files that it names. It keeps the set if that has them.
+// sealFiles merges the files sent with an edit into r.shared, and drops any that the configuration does not name. It
+// keeps the existing set if nothing changes.
 func (r *running) sealFiles() error {
 	if r.sent == nil {
 		return nil
@@ -136,7 +140,8 @@ func (r *running) sealFiles() error {
 	return nil
 }
 
-// filesOnDisk returns the files of a shared configuration that it lacks.
+// filesOnDisk returns the files that the shared configuration names but does not include, which each node reads from
+// its own disk.
 func (r running) filesOnDisk() (names []string) {
 	if r.owner != datadir.OwnedDocument {
 		return nil
@@ -150,12 +155,13 @@ func (r running) filesOnDisk() (names []string) {
 	return slices.Compact(names)
 }
 
-// fileDifferences lists the files that get another content. It never shows contents.
+// fileDifferences lists the files whose contents change. It never shows the contents.
 func fileDifferences(old, then running) (all []api.Difference) {
 	if old.files == then.files {
 		return nil
 	}
-	names := slices.AppendSeq(then.listed.Lists(), then.listed.SharedFiles(then.contents)) // the lists of trusted are not shared
+	// Add the lists, since those under trusted are not shared files.
+	names := slices.AppendSeq(then.listed.Lists(), then.listed.SharedFiles(then.contents))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		if before, had := old.contents[name]; had && !bytes.Equal(before, then.contents[name]) {
@@ -165,7 +171,8 @@ func fileDifferences(old, then running) (all []api.Difference) {
 	return all
 }
 
-// droppedNames says which names a new certificate lacks. Behind a route for all hosts, only the operator knows whether they matter.
+// droppedNames describes the names that a replacement certificate no longer covers, or returns "". With a catch-all
+// route, only the operator knows whether they matter.
 func droppedNames(old, then *knownFile) string {
 	if old == nil || then == nil || old.leaf == nil || then.leaf == nil {
 		return ""
@@ -180,7 +187,7 @@ func droppedNames(old, then *knownFile) string {
 	return "this certificate is no longer valid for " + words.SomeOf(dropped)
 }
 
-// savedFiles reads the set of a record.
+// savedFiles reads the shared files of a saved generation from data_dir.
 func savedFiles(dir datadir.Dir, r datadir.Record) (*sharedfiles.Set, error) {
 	if r.Shared == "" {
 		return nil, nil
@@ -197,7 +204,7 @@ func savedFiles(dir datadir.Dir, r datadir.Record) (*sharedfiles.Set, error) {
 	return set, nil
 }
 
-// KeysChanged adapts the store to the present keys of the cluster. It takes at most 5 s.
+// KeysChanged updates the store after the cluster keys have changed. It takes at most 5 s.
 func (lc *Lifecycle) KeysChanged(ctx context.Context) {
 	if lc.replica != nil {
 		lc.replica.KeysChanged(ctx)
@@ -211,7 +218,8 @@ func sharedFileNotes(s *Snapshot) []string {
 	return nil
 }
 
-// rejection returns why this node cannot apply a text, for other nodes. It names the files that cannot be read.
+// rejection formats the reason why this node cannot apply a configuration, for display on other nodes. It names any
+// unreadable files.
 func rejection(err error) string {
 	text, _, _ := strings.Cut(api.Public(err), " The running configuration")
 	es, _ := errors.AsType[config.Errors](err)

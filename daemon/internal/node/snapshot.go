@@ -28,12 +28,12 @@ type Snapshot struct {
 	Serving    bool // the first configuration is applied
 	Name       string
 	Generation Generation
-	Since      time.Time // of the generation
+	Since      time.Time // when the generation took effect
 	Owner      datadir.Owner
 	File       string
 	Config     *config.Config
 	Overrides  datadir.Overrides
-	State      state.State // the input of the workers
+	State      state.State // the state sent to the workers
 	Ready      bool
 	Stalled    bool // see plan.Desired
 	Weight     int
@@ -44,17 +44,19 @@ type Snapshot struct {
 	EmptyListeners  map[string]bool // drained listeners without connections
 	ClosedListeners map[string]bool // drained listeners without sockets
 	Reload          Reload
-	Trial           *api.Trial         // of the generation; nil: no confirmation is pending
-	Sources         []api.SourceStatus // of discovered backends
+	Trial           *api.Trial         // nil unless the generation awaits confirmation
+	Sources         []api.SourceStatus // the status of each discovery source
 
-	Workers        []api.Worker
-	Sockets        []steering.SteeredBind
-	VIPs           []steering.VIP
-	Reach          []steering.Reach // by VIP address
-	Document       Generation       // the edit that created the shared configuration; zero: the file owns the objects
-	Drift          *api.Drift       // the cluster's shared configuration, if it cannot be built here
-	Outdated       string           // why the node must take no traffic while another one has the shared configuration; "": it may
-	AwaitsDocument bool             // it has not been ready yet, because it may lack the shared configuration
+	Workers  []api.Worker
+	Sockets  []steering.SteeredBind
+	VIPs     []steering.VIP
+	Reach    []steering.Reach // sorted by VIP address
+	Document Generation       // the edit that produced the shared configuration; zero if the file owns the objects
+	Drift    *api.Drift       // set if this node cannot apply the cluster's shared configuration
+	// Outdated says why the node must take no traffic while another node serves the newer shared configuration. It is
+	// normally empty.
+	Outdated       string
+	AwaitsDocument bool // not ready yet since startup, because it may lack the shared configuration
 	ConfigStatuses map[string]ConfigStatus
 	Epochs         []steering.Epoch
 	Peers          []api.Peer
@@ -113,7 +115,7 @@ func (n *Node) publish(d plan.Desired) {
 	n.snapshot.Store(s)
 }
 
-// ownProblems returns the problems of folders, disk and datapath.
+// ownProblems returns the problems with this host's folders, disk and datapath.
 func (n *Node) ownProblems() []api.Problem {
 	all := slices.Clone(n.o.Supervisor.PathProblems())
 	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
@@ -206,7 +208,7 @@ func otherSeeds(c *config.ClusterSettings) []string {
 	return slices.DeleteFunc(slices.Clone(c.Join), func(s string) bool { return s == c.Bind.String() })
 }
 
-// fastpathNotes bounds the notes of the fast path, which may have one for each peer and backend.
+// fastpathNotes truncates the fast path's notes, since there may be one for every peer and backend.
 func fastpathNotes(f Fastpath) []string {
 	const most = 5
 	if len(f.Notes) <= most {
@@ -215,7 +217,7 @@ func fastpathNotes(f Fastpath) []string {
 	return append(f.Notes[:most:most], fmt.Sprintf("the fast path has %d more notes", len(f.Notes)-most))
 }
 
-// notes returns lines for the status that are no problems.
+// notes returns the informational lines of the status, as opposed to problems.
 func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 	notes := slices.Clone(d.Notes)
 	if s.Fastpath.Reason != "" {

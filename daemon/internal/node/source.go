@@ -13,42 +13,44 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// Bounds of files.
+// These are size limits in bytes.
 const (
 	maxDocument = 16 << 20
-	maxFile     = 32 << 20 // has room for a list of a million networks; package config bounds the total
+	maxFile     = 32 << 20 // fits a list of a million networks; package config limits the total
 )
 
-// documentName is the name of the saved document in errors.
+// documentName is what error messages call the saved shared configuration.
 const documentName = "the document"
 
-// source is the text of a configuration. The settings are in the file. The objects are in
-// the file as well, or in a document of their own.
+// source is the text of a configuration. The settings always come from the configuration file. The objects (listeners,
+// routes, pools and services) come either from that file or from the shared configuration.
 type source struct {
 	owner    datadir.Owner
 	file     string           // path of the configuration file
-	settings []byte           // its complete text
-	objects  []byte           // the document; nil if the file owns the objects
-	edited   string           // name of the document in errors
-	revision state.Revision   // of the document
-	released uint64           // number of the revision at which the file took the objects back
-	shared   *sharedfiles.Set // the files of the document
+	settings []byte           // the file's complete text
+	objects  []byte           // text of the shared configuration; nil if the file owns the objects
+	edited   string           // what error messages call that text
+	revision state.Revision   // the shared configuration's revision
+	released uint64           // counter of the revision at which the file took the objects back
+	shared   *sharedfiles.Set // the shared configuration's files
 
-	// Of an edit, until preview has used them:
-	sent      map[string]api.File // they replace those of shared; nil: the set stays as it is
-	asWritten *config.Config      // the whole file that the objects were cut from, so that notes have its lines; usually nil
-	onlySent  bool                // the document must not name further files of the node
+	// An edit sets the following fields, and preview consumes them.
+	sent map[string]api.File // replacements for files in shared; nil leaves the set unchanged
+	// asWritten is the whole file from which the objects were extracted, so that notes can cite its line numbers. It is
+	// usually nil.
+	asWritten *config.Config
+	onlySent  bool // the text may not name new files on the node's disk
 }
 
-// summary has the properties of a source that need a parse of its text. They are computed once,
-// because the node uses them after every event.
+// summary caches the properties of a source that require parsing its text, because the node uses them after every
+// event.
 type summary struct {
-	workerText     []byte // result of document, without the credentials of checks
-	unmasked       error  // why workerText has some of them
+	workerText     []byte // the result of document, with health check credentials masked
+	unmasked       error  // why some credentials could not be masked, or nil
 	objectsDigest  string
-	fileHasObjects bool // besides protect
-	fileProtects   bool // the file has the section protect
-	sharedProtects bool // the document has it
+	fileHasObjects bool // the file defines objects other than protect
+	fileProtects   bool // the file has a protect section
+	sharedProtects bool // the shared configuration has a protect section
 }
 
 func (s source) summarize() summary {
@@ -64,7 +66,7 @@ func (s source) summarize() summary {
 		fileHasObjects: len(inFile) > len(protect), fileProtects: len(protect) > 0, sharedProtects: config.Protect(s.objects) != nil}
 }
 
-// holder returns the text that has the objects, which an operator edits.
+// holder returns the text that contains the objects, which is the one that an operator edits.
 func (s source) holder() []byte {
 	if s.owner == datadir.OwnedDocument {
 		return s.objects
@@ -88,7 +90,7 @@ func (s source) parse(filters map[string]func(config.Node) error, previous *conf
 	return config.Parse(s.settings, o)
 }
 
-// same reports whether both give the same configuration.
+// same reports whether s and o describe the same configuration.
 func (s source) same(o source) bool {
 	return s.owner == o.owner && bytes.Equal(s.settings, o.settings) && bytes.Equal(s.objects, o.objects) &&
 		s.revision == o.revision && s.shared.ID() == o.shared.ID()

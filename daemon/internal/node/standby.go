@@ -8,9 +8,13 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Standbys returns the backends that are down by design: databases with the other role, those that decline the check of
-// a pool with balance: first while exactly one passes it, and that writer in other pools that ask the same agent.
-// A node that does not probe a backend lacks the reason, and leaves the report of a failure to those that do.
+// Standbys returns the backends that are down by design, and so should not be reported as failed:
+//   - databases whose role is not the one that the pool asks for
+//   - in a pool with balance: first, the backends that decline the check while exactly one, the writer, passes it
+//   - that writer, in other pools whose check asks the same agent
+//
+// A node that does not probe a backend itself cannot see why it is down, so it leaves reporting a failure to the nodes
+// that do.
 func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]bool {
 	up := map[string][]api.HealthReport{}
 	for _, r := range reports {
@@ -55,8 +59,8 @@ func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]boo
 // maxFailover is how long an old and a new writer may both claim their role.
 const maxFailover = time.Minute
 
-// passedTogether reports whether a backend passed its check c together with the writer for longer than a failover
-// explains. The check then does not tell roles apart, and its failure is an outage.
+// passedTogether reports whether a backend that is now down passed check c at the same time as the writer, for longer
+// than a failover could explain. If so, the check does not distinguish roles, and its failure is a real outage.
 func passedTogether(down, writer api.HealthReport, c *config.Check) bool {
 	both := min(down.Since.Sub(down.UpSince), down.Since.Sub(writer.Since))
 	return !down.UpSince.IsZero() && both > maxFailover+time.Duration(c.Fall)*c.Interval

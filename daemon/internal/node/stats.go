@@ -11,8 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// statsFresh is the maximum age of cached statistics, so that many readers cause one
-// request to the workers.
+// statsFresh is the maximum age of cached statistics. The cache lets many readers share one request to the workers.
 const statsFresh = 200 * time.Millisecond
 
 type statsCache struct {
@@ -21,8 +20,8 @@ type statsCache struct {
 	last   stats.Stats
 }
 
-// Stats returns the totals of all workers, including ended ones, and the flows of NAT services.
-// Do not modify them.
+// Stats returns the totals of all workers, including those that have exited, plus the flows of NAT services. Do not
+// modify the result.
 func (n *Node) Stats() stats.Stats {
 	c := &n.stats
 	c.mu.Lock()
@@ -44,7 +43,7 @@ func (c *statsCache) forget() {
 	c.readAt = time.Time{}
 }
 
-// Reports returns the state of every backend with a check.
+// Reports returns the health of every backend that has a check.
 func (n *Node) Reports() []api.HealthReport {
 	if n.o.Monitor == nil {
 		return nil
@@ -60,7 +59,7 @@ func (n *Node) Packets() []stats.Sample {
 	return n.o.Datapath.Samples()
 }
 
-// Explain returns how the datapath handles a flow; false without a datapath.
+// Explain returns how the datapath handles a flow. The second result is false if there is no datapath.
 func (n *Node) Explain(t steering.Tuple) (Path, bool) {
 	if n.o.Datapath == nil {
 		return Path{Row: -1, Slot: -1}, false

@@ -14,20 +14,22 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A connection that begins while its VIP is partially deployed or withdrawn is not on the owner
-// of its row. The fast path finds it by a mark of the VIP until its node has published it. A file
-// keeps the marks for the next supervisor.
+// A connection that starts while its VIP is partially deployed or withdrawn ends up on a node other than its row's
+// owner. Until that node has published the connection, the fast path relies on a mark on the VIP to look for it
+// elsewhere. A file preserves the marks for the next supervisor.
 
-// markFor is how long a mark outlasts its cause, and the last connection that a node could not publish.
+// markFor is how long a VIP stays marked after its state has ended, and after the last connection that some node could
+// not publish.
 const markFor = 30 * time.Second
 
-// vipHistory has the VIPs that are in one of these states, or were recently. Owned by run.
+// vipHistory holds the marked VIPs: those that are, or recently were, partially deployed (localOnly) or withdrawn.
+// Owned by run.
 type vipHistory struct {
 	localOnly, withdrawn expiringSet[steering.VIP]
 }
 
-// savedVIPHistory is the content of Options.VIPHistory. It has no times, because wall clocks
-// jump: the next supervisor keeps the marks for a whole markFor.
+// savedVIPHistory is the content of the file Options.VIPHistory. It stores no times, because wall clocks can jump.
+// Instead the next supervisor keeps each mark for a full markFor.
 type savedVIPHistory struct {
 	LocalOnly []steering.VIP `json:"local_only"`
 	Withdrawn []steering.VIP `json:"withdrawn"`
@@ -58,7 +60,7 @@ func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
 	return true
 }
 
-// save replaces the file of the marks; "": there is none.
+// save writes the marks to file. It does nothing if file is "".
 func (h *vipHistory) save(file string) error {
 	text, err := json.Marshal(savedVIPHistory{h.localOnly.list(), h.withdrawn.list()})
 	if err != nil || file == "" {

@@ -13,15 +13,15 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// spreadTime is how long peers count as having a VIP that is new in the cluster. Until a
-// peer has it, connections of its rows fail to open, as they did before the change.
+// spreadTime is how long all peers are assumed to serve a VIP that is new to the cluster. Until a peer really does,
+// connections in its rows fail to open, just as they did before the VIP was added.
 const spreadTime = 2 * time.Second
 
-// vipsTopic has the VIPs that a node serves.
+// vipsTopic carries the VIPs that each node serves.
 var vipsTopic = gossip.Topic[[]steering.VIP]{Spec: gossip.VIPs}
 
-// publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a
-// member has no record, because the epoch in which it joins may reach peers before its next one.
+// publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a member publishes no record
+// at all, because peers could otherwise see it join an epoch while its record still lists no VIPs.
 func (n *Node) publishVIPs(d plan.Desired) {
 	vips := []steering.VIP{} // an empty list is published as well
 	if d.Ready {
@@ -31,7 +31,7 @@ func (n *Node) publishVIPs(d plan.Desired) {
 			}
 		}
 	} else {
-		vips = append(vips, plan.NATVIPs(d.Steering.Services)...) // they need no worker
+		vips = append(vips, plan.NATVIPs(d.Steering.Services)...) // NAT services need no worker
 	}
 	var err error
 	if d.Ready || isMember(d.Steering) {
@@ -50,13 +50,13 @@ func isMember(s steering.Steering) bool {
 
 // vipSpread tracks the VIPs that are new in the cluster, while their configuration reaches all nodes.
 type vipSpread struct {
-	known map[steering.VIP]bool // of all nodes at the last reconcile
+	known map[steering.VIP]bool // the VIPs of all nodes at the last reconcile
 	added expiringSet[steering.VIP]
 }
 
-// note starts spreadTime for the VIPs that no node had at the last call, and reports
-// whether there are any. A VIP that a peer has served for longer has clients, whose connections
-// must not go to nodes that lack it.
+// note starts spreadTime for each VIP that no node served at the last call, and reports whether there is any. VIPs that
+// a peer already served get no grace period, because they have clients whose connections must not go to nodes without
+// the VIP.
 func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]steering.VIP) (added bool) {
 	before := s.known
 	s.known = make(map[steering.VIP]bool, len(before))
@@ -71,7 +71,7 @@ func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]
 	return added
 }
 
-// reportLocalOnly records an event for each VIP that enters or leaves this state.
+// reportLocalOnly records an event for each VIP that becomes partially deployed, or stops being so.
 func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	detail := "not configured on every node: each node serves the new connections that it receives"
 	if n.observed.readiness.LocalOnly {
@@ -89,13 +89,15 @@ func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	}
 }
 
-// stalePeers returns the unresponsive peers that lack the current epoch. If they have excluded this node, it is the stale one.
+// stalePeers returns the unresponsive peers that lack the current epoch. It returns none if the peers have excluded
+// this node, because then this node is the stale one.
 func (n *Node) stalePeers(peers []api.Peer, epochs []steering.Epoch) (names []string) {
 	for _, p := range peers {
 		if p.State != api.PeerUnresponsive || len(epochs) == 0 || n.observed.readiness.Excluded {
 			continue
 		}
-		// A supervisor that starts has published no epoch yet. Then only an earlier epoch hints at a change.
+		// A starting supervisor has not published an epoch yet. Count it as stale only if an earlier epoch exists,
+		// which suggests a recent change.
 		theirs := n.configStatuses()[p.Name].Epoch
 		if theirs != epochs[0].Digest() && (theirs != 0 || len(epochs) > 1) {
 			names = append(names, p.Name)

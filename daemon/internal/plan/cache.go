@@ -4,8 +4,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// cacheSharing returns the nodes that share the HTTP cache or limits; nil: this node shares
-// neither. Members with the weight 0 drain, and own no responses, but get invalidations. So does a member that
+// cacheSharing returns the nodes that share the HTTP cache or rate limits, or nil if this node shares neither. A member
+// with weight 0 is draining, so it owns no responses but still receives invalidations. The same goes for a member that
 // seems dead, until an epoch removes it.
 func cacheSharing(f Observed) *state.CacheSharing {
 	if !f.Clustered || !f.Config.ConnectsNodes() || f.Config.Cluster == nil {
@@ -25,6 +25,6 @@ func cacheSharing(f Observed) *state.CacheSharing {
 	return s
 }
 
-// SharesCache reports whether other nodes can use the cache and the limits. The record about it waits until the
-// node is ready, because gossip does not repeat an earlier one soon.
+// SharesCache reports whether other nodes can use this node's cache and limits. It is false until the node is ready,
+// because a record published any earlier would not be gossiped again soon.
 func (d *Desired) SharesCache() bool { return d.Ready && !d.Stalled && d.State.Cache != nil }

@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// NATVIPs returns the VIPs of NAT services. Each of their flows has an owner, so the rows steer
-// them like the VIPs of listeners.
+// NATVIPs returns the VIPs of NAT services. Each NAT flow belongs to one node, so these VIPs are steered by rows, like
+// those of listeners.
 func NATVIPs(services []steering.SteeredService) (vips []steering.VIP) {
 	for _, s := range services {
 		if s.IsNAT() {
@@ -21,7 +21,7 @@ func NATVIPs(services []steering.SteeredService) (vips []steering.VIP) {
 	return vips
 }
 
-// untranslatable returns the reason why a NAT service cannot use a backend; "": it can.
+// untranslatable returns the reason why a NAT service cannot use a backend, or "" if it can.
 func untranslatable(f Observed, s *config.Service, backend netip.Addr) string {
 	switch {
 	case backend.Unmap().Is4() != s.Bind.Addr().Unmap().Is4():
@@ -48,7 +48,7 @@ func natNotes(f Observed, s *config.Service) []string {
 	return nil
 }
 
-// NATProblems reports the NAT services whose backends all have another IP version than the VIP.
+// NATProblems reports each NAT service that has no backend with the same IP version as its VIP.
 func NATProblems(c *config.Config) (all []api.Problem) {
 	for _, s := range c.Services {
 		if !s.IsNAT() {

@@ -12,22 +12,21 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// In a LAN without a router that distributes the VIPs, one node replies to ARP and neighbour
-// discovery for each of them. Rendezvous hashing over the members of the current epoch selects
-// it, so that a node that leaves moves only its own VIPs. For some seconds two nodes may reply:
-// each node serves what it receives.
+// In a LAN where no router spreads the VIPs over the nodes, one node per VIP answers ARP and neighbour discovery. It is
+// chosen by rendezvous hashing over the members of the current epoch, so when a node leaves, only its own VIPs move.
+// Two nodes may both answer for a few seconds, which is harmless because each serves what it receives.
 
-// Neighbour is what a node publishes about its replies.
+// Neighbour is what a node publishes about its replies to ARP and neighbour discovery.
 type Neighbour struct {
 	MACs   []string         `json:"macs"`
-	VIPs   []netip.Addr     `json:"vips"` // for which the node can reply
+	VIPs   []netip.Addr     `json:"vips"` // the VIPs for which the node is able to reply
 	Claims []steering.Claim `json:"claims"`
 	Down   int              `json:"down,omitempty"` // number of its interfaces without a link
 	// Unlinked is set if the node cannot reach the clients, although its interfaces may have a link.
 	Unlinked bool `json:"unlinked,omitempty"`
 }
 
-// failedLinks ranks a node in the election.
+// failedLinks returns the number of failed links. When choosing the node that replies for a VIP, fewer is better.
 func (n Neighbour) failedLinks() int {
 	if n.Unlinked {
 		return max(n.Down, 1)
@@ -49,8 +48,8 @@ func VIPAddresses(f Observed) (all []netip.Addr) {
 	return slices.Compact(all)
 }
 
-// AnswerableVIPs returns the VIPAddresses for which this node can reply. Without the XDP program, it omits
-// those that only services have.
+// AnswerableVIPs returns the VIPAddresses for which this node can reply. Without the XDP program it omits addresses
+// that only services use, since services need XDP.
 func AnswerableVIPs(f Observed) []netip.Addr {
 	return slices.DeleteFunc(VIPAddresses(f), func(vip netip.Addr) bool {
 		return !f.forwards() && !slices.ContainsFunc(f.Config.Listeners, func(l *config.Listener) bool { return l.Bind.Addr().Unmap() == vip })
@@ -103,9 +102,9 @@ func repliedByPeer(f Observed, vip netip.Addr) bool {
 	return false
 }
 
-// replyingNode returns the member that should reply for a VIP; "": none can. Members with a
-// failed link come last, because the VIP may be in that network. If all others drain, one of
-// them replies for the open connections.
+// replyingNode returns the member that should reply for a VIP, or "" if none can. Members with a failed link rank last,
+// because the VIP may be on that link's network. A draining member is chosen only if all are draining, so that open
+// connections keep working.
 func replyingNode(f Observed, vip netip.Addr) string {
 	able := slices.DeleteFunc(slices.Clone(CurrentMembers(f.Epochs)), func(m steering.Member) bool {
 		return !slices.Contains(f.Neighbours[m.Name].VIPs, vip) || isLost(f, m.Name)
@@ -121,8 +120,8 @@ func replyingNode(f Observed, vip netip.Addr) string {
 	}).Name
 }
 
-// isLost reports whether a peer must not attract the packets of a VIP: it is dead, although the epoch may still
-// list it, or it would forward them by outdated rows.
+// isLost reports whether a peer must not attract a VIP's packets. Either it is dead, although the epoch may still list
+// it, or it would forward the packets by outdated rows.
 func isLost(f Observed, name string) bool {
 	return slices.Contains(f.Stale, name) ||
 		slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && !p.State.Serves() })
@@ -133,7 +132,7 @@ func rendezvous(name string, vip netip.Addr) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// reach returns how packets find each VIP, according to the nodes.
+// reach returns how packets get to each VIP, by route or by ARP, according to what the nodes report.
 func reach(f Observed, d Desired) (all []steering.Reach) {
 	for _, vip := range VIPAddresses(f) {
 		r := steering.Reach{VIP: vip, Nodes: []string{}, Routed: d.Routers != nil && slices.Contains(d.Announced, vip)}

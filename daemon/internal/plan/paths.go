@@ -11,12 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// The check of a pool connects to the address of a backend, but the packets of a service without NAT
-// go to the VIP on that backend. So each path from such a service to a backend has a health of its own,
-// and other users of the pool do not depend on it.
+// A pool's health check connects to the backend's own address, but a service without NAT delivers packets addressed to
+// the VIP. The backend may accept one and not the other. Each path from such a service to a backend therefore has its
+// own health, which does not affect the pool's other users.
 
-// PathTargets returns the paths of all services without NAT. They are probed at the times of the
-// pool's check, or at the default times. own has the addresses of this node.
+// PathTargets returns a probe target for each path of each service without NAT. Paths are probed with the timing of the
+// pool's check, or with defaults if it has none. own lists this node's addresses.
 func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 	for _, s := range c.Services {
 		p := c.Pool(s.Pool)
@@ -32,7 +32,7 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 				path := pathOf(s)
 				path.Backend = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 				if p.Check.IsUDP() && checksOn(c, p, b, path) {
-					path.VIP.Port = 0 // one datagram is enough
+					path.VIP.Port = 0 // the check already sends a datagram to that port
 				}
 				all = append(all, Target{ID: steering.PathID(s.Name, b.Address), Check: times, Path: path})
 			}
@@ -41,8 +41,9 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 	return all
 }
 
-// CheckPath returns the path for a udp or dns check of a backend at a port: that of the first UDP service without NAT
-// that has the pool and the port. Its servers may listen on the VIP alone.
+// CheckPath returns the path over which a udp or dns check should reach a backend. It is the path of the first UDP
+// service without NAT that uses the pool and the port. The check goes this way because the backend may listen only on
+// the VIP.
 func CheckPath(c *config.Config, pool string, at netip.AddrPort) (path steering.BackendPath, found bool) {
 	for _, s := range c.Services {
 		if s.Pool == pool && !s.IsNAT() && s.Transport() == lb.UDP && s.Bind.HasPort(at.Port()) {
@@ -61,7 +62,7 @@ func checksOn(c *config.Config, p *config.Pool, b *config.Backend, path steering
 	return !k.Address.IsValid() && checked.VIP == path.VIP
 }
 
-// pathOf returns the paths of a service, without a backend.
+// pathOf returns what all paths of a service have in common. The caller sets Backend.
 func pathOf(s *config.Service) steering.BackendPath {
 	vip := steering.VIP{Addr: s.Bind.Addr().Unmap(), Port: s.Bind.Port(), Protocol: s.Transport()}
 	if s.Bind.IsRange() {
@@ -70,11 +71,11 @@ func pathOf(s *config.Service) steering.BackendPath {
 	return steering.BackendPath{VIP: vip, Forward: s.Forward}
 }
 
-// Disputes has the backends that are down or busy for this node, and up for all peers.
+// Disputes lists the backends that are down or busy from this node's point of view, but up for all its peers.
 type Disputes struct {
 	Backends map[lb.BackendID]bool
-	// Replying has the paths to these backends whose last probe got a reply. Only the check of this node
-	// fails then, and the service keeps the backend.
+	// Replying lists the paths to these backends whose last probe was answered. In that case only this node's health
+	// check is failing, so the service keeps using the backend.
 	Replying map[lb.BackendID]bool
 }
 
@@ -102,8 +103,8 @@ func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
 	return d
 }
 
-// reachableBackends is serviceBackends without the backends whose path is down. If none would be left,
-// it ignores the paths: the replies to probes may be filtered while those to clients are not.
+// reachableBackends is like serviceBackends, but excludes backends whose path is down. If that would leave none, it
+// ignores path health, because a filter may be dropping the replies to probes but not those to clients.
 func reachableBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
 	all := serviceBackends(f, s, p, func(b *config.Backend) bool { return f.Health[steering.PathID(s.Name, b.Address)] != lb.Down })
 	for _, b := range all {

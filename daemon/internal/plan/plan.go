@@ -30,9 +30,9 @@ type Observed struct {
 	Config    *config.Config
 	Overrides datadir.Overrides
 	Canaries  map[string]float64 // see state.State
-	Banned    []netip.Prefix     // the same
+	Banned    []netip.Prefix     // see state.State
 	Listed    []netip.Prefix     // see steering.Steering
-	Leaving   bool               // SIGTERM: drain, but not after the next start
+	Leaving   bool               // draining after SIGTERM; this drain does not survive a restart
 	Overdue   bool               // the drain has exceeded drain.timeout
 
 	OverdueListeners     map[string]bool // listeners whose drain has exceeded drain.timeout
@@ -47,14 +47,14 @@ type Observed struct {
 	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
 	WasReady  bool // the previous result of Derive was ready
-	// AwaitsDocument is set for a moment after a start, while the cluster may have a newer document.
+	// AwaitsDocument is set briefly after startup, while the cluster may have a newer shared configuration.
 	AwaitsDocument bool
-	Starting       bool // the node has never been ready, and may still wait for the results of checks
+	Starting       bool // the node has never been ready, and may still wait for health checks
 	Clustered      bool
 	Epochs         []steering.Epoch
 	Seed           [16]byte
 	Tags           []uint32
-	Addresses      []netip.Addr // of the interfaces other than lo
+	Addresses      []netip.Addr // addresses of the interfaces other than lo
 	Fastpath       string       // mode of the datapath
 
 	PartlyAttached bool // the mode is off, but some interfaces have the XDP program
@@ -62,14 +62,14 @@ type Observed struct {
 
 	Peers             []api.Peer
 	Silent            []netip.Addr              // peers that send no heartbeat replies
-	CutOff            []netip.Addr              // those of them that may be alive
+	CutOff            []netip.Addr              // silent peers that may still be alive
 	Stale             []string                  // unresponsive peers that lack the current epoch
-	Served            map[string][]steering.VIP // VIPs that each node serves, by node
-	AddedVIPs         []steering.VIP            // VIPs that the first node added in the last seconds
+	Served            map[string][]steering.VIP // the VIPs that each node serves, by node name
+	AddedVIPs         []steering.VIP            // VIPs that are new to the cluster in the last few seconds
 	RecentlyLocalOnly []steering.VIP            // VIPs that some member lacked recently
 	RecentlyWithdrawn []steering.VIP            // VIPs that were withdrawn recently
 
-	Neighbours map[string]Neighbour // for which VIPs each node replies to ARP and neighbour discovery, by node
+	Neighbours map[string]Neighbour // each node's ARP and neighbour discovery state, by node name
 
 	CacheAddresses map[string]netip.AddrPort // where nodes serve the shared HTTP cache, by node
 	CacheSecrets   [][]byte
@@ -79,7 +79,7 @@ type Observed struct {
 	AwaitsFlows bool
 }
 
-// Withdrawal is the result of the measurements on the path of the traffic; see readiness.State.
+// Withdrawal is package readiness's decision on whether this node should take traffic; see readiness.State.
 type Withdrawal struct {
 	Withdrawn bool
 	Trial     int
@@ -92,19 +92,19 @@ type Desired struct {
 	Steering     steering.Steering
 	State        state.State
 	Ready        bool           // the node can serve
-	AwaitsChecks bool           // it is not ready only because it lacks the first results of checks
-	Stalled      bool           // its workers have stopped accepting connections, but it is still ready in the view of its peers
+	AwaitsChecks bool           // not ready only because the first health check results are missing
+	Stalled      bool           // the workers have stopped accepting, but peers still see the node as ready
 	Trial        int            // see steering.Member
-	Weight       int            // of the node in the next epoch
+	Weight       int            // the node's weight in the next epoch
 	Withdrawn    []steering.VIP // VIPs of drained listeners; peers forward no new connections for them to this node
 	Notes        []string
 
 	Assignment steering.Assignment // VIPs for which this node replies to ARP and neighbour discovery
-	Neighbour  Neighbour           // what peers get to know about these replies
-	Routers    *config.BGPSettings // nil: none
-	Announced  []netip.Addr        // VIPs to which the routers get a route
+	Neighbour  Neighbour           // the ARP and neighbour discovery state to publish
+	Routers    *config.BGPSettings // nil if BGP is not configured
+	Announced  []netip.Addr        // VIPs to announce to the routers
 	Servable   []netip.Addr        // VIPs that the node can serve, sorted, whether or not it is withdrawn
-	Reach      []steering.Reach    // by VIP
+	Reach      []steering.Reach    // one entry per VIP
 }
 
 // Derive computes the desired state from the observed one. It uses no clock and no I/O, so
@@ -115,8 +115,9 @@ func Derive(f Observed) Desired {
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
-	// The workers of the other nodes may have stopped as well. Then it is better to keep the rows and the routes: connections wait
-	// in the queues, and services need no worker. So a member leaves this decision to package readiness, which asks the peers.
+	// When this node's workers stop accepting, those on the other nodes may have stopped too. It is then better to keep
+	// the rows and routes, because connections wait in the accept queues and services need no worker. A cluster member
+	// therefore stays ready, and leaves the decision to package readiness, which asks the peers.
 	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
 	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsDocument
 	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
@@ -138,8 +139,9 @@ func Derive(f Observed) Desired {
 	return d
 }
 
-// fullWeight returns the weight of a node that is in service. By default that is the number of all configured slots, so that
-// the crash of a worker moves no row. A node with only services has no slots, but its NAT flows need an owner.
+// fullWeight returns the weight of a node that is in service. The default is the number of configured slots, live or
+// not, so that a worker crash moves no rows. A node with only services has no slots, but gets weight 1 because its NAT
+// flows need an owner.
 func fullWeight(f Observed, slots int, s steering.Steering) int {
 	if slots == 0 && s.Services == nil {
 		return 0
@@ -157,7 +159,7 @@ func withdrawn(f Observed) (vips []steering.VIP) {
 	return vips
 }
 
-// vipsOf returns the address of a listener for each transport protocol.
+// vipsOf returns a listener's VIP for TCP, and also for UDP if it serves HTTP/3.
 func vipsOf(l *config.Listener) []steering.VIP {
 	vips := []steering.VIP{{Addr: l.Bind.Addr(), Port: l.Bind.Port(), Protocol: lb.TCP}}
 	if l.HTTP3 {
@@ -191,9 +193,8 @@ func WorkerState(f Observed) state.State {
 	return s
 }
 
-// sessionKey returns the key of the cookies of sticky sessions; nil: no pool has any. It is
-// derived from the seed, which all nodes have, and which survives restarts and the rotation of
-// the cluster's key.
+// sessionKey returns the key for sticky session cookies, or nil if no pool uses them. It is derived from the seed,
+// which all nodes share and which survives restarts and cluster key rotation.
 func sessionKey(f Observed) []byte {
 	if !slices.ContainsFunc(f.Config.Pools, func(p *config.Pool) bool { return p.Sticky != nil }) {
 		return nil
@@ -201,7 +202,7 @@ func sessionKey(f Observed) []byte {
 	return secretFrom(f, "lb sticky sessions")
 }
 
-// quicSecret returns the secret of the connection IDs of HTTP/3; nil: no listener has it.
+// quicSecret returns the secret for QUIC connection IDs, or nil if no listener serves HTTP/3.
 func quicSecret(f Observed) []byte {
 	if !slices.ContainsFunc(f.Config.Listeners, func(l *config.Listener) bool { return l.HTTP3 }) {
 		return nil
@@ -217,9 +218,9 @@ func secretFrom(f Observed, purpose string) []byte {
 	return key
 }
 
-// drainingListeners returns the configured listeners that drain, once peers have their
-// withdrawal. Overrides of other listeners stay for the time when they are configured
-// again.
+// drainingListeners returns the drained listeners whose withdrawal has reached the peers, mapped to whether the drain
+// is overdue. It ignores overrides for listeners that are not configured; those are kept in case the listener comes
+// back.
 func drainingListeners(f Observed) map[string]bool {
 	var out map[string]bool
 	for _, l := range f.Config.Listeners {
@@ -233,7 +234,7 @@ func drainingListeners(f Observed) map[string]bool {
 	return out
 }
 
-// Targets returns the backends that have a check, except those of some pools.
+// Targets returns the backends that have a health check, skipping the pools in except.
 func Targets(c *config.Config, except map[string]bool) (all []Target) {
 	for _, p := range c.Pools {
 		if p.Check == nil || except[p.Name] {
@@ -270,7 +271,7 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 				s.VIPs = append(s.VIPs, v)
 			}
 			if v.Protocol == lb.UDP {
-				s.Self, s.QUIC = f.Config.Node.Name, append(s.QUIC, v) // IDs also name a node without a cluster
+				s.Self, s.QUIC = f.Config.Node.Name, append(s.QUIC, v) // connection IDs name the node even without a cluster
 			}
 		}
 		if f.Fastpath == "off" {
@@ -291,8 +292,7 @@ func IsLocal(a netip.Addr, addresses []netip.Addr) bool {
 	return a.IsUnspecified() || a.IsLoopback() || slices.Contains(addresses, a)
 }
 
-// CountSlots returns the number of slots, and of those that take new connections at every
-// address.
+// CountSlots returns the total number of slots, and the number that accept new connections on every address.
 func CountSlots(binds []steering.SteeredBind) (all, live int) {
 	if len(binds) == 0 {
 		return 0, 0
@@ -321,8 +321,8 @@ func configNotes(c *config.Config) []string {
 	return notes
 }
 
-// overrideNotes returns notes about the operator overrides. Those of backends that are not
-// configured stay while another node has the backend.
+// overrideNotes returns status notes about the operator overrides. An override may name a backend that is not
+// configured here, since it is kept as long as another node has that backend.
 func overrideNotes(c *config.Config, o datadir.Overrides) []string {
 	var notes []string
 	if !o.DrainSince.IsZero() {
@@ -382,13 +382,14 @@ func overrideText(a state.Admin) string {
 type Target struct {
 	ID    lb.BackendID
 	Check config.Check
-	Name  string               // host name and port that resolved to the address; "": none
+	Name  string               // the host name and port that resolved to the address, if any
 	IPv6  netip.Addr           // see config.Backend
 	Path  steering.BackendPath // zero, except in PathTargets
 }
 
-// AttractsMoreThan reports whether the node becomes ready or gains an address. Routers and peers
-// must then wait for the fast path, whose old sockets and rows would reset their connections.
+// AttractsMoreThan reports whether the node has become ready or announces an additional address, compared with old. If
+// so, the fast path must be updated before routers and peers are told, because its old sockets and rows would reset the
+// new connections.
 func (d Desired) AttractsMoreThan(old *Desired) bool {
 	return d.Ready && !old.Ready || slices.ContainsFunc(d.Announced, func(a netip.Addr) bool {
 		_, had := slices.BinarySearchFunc(old.Announced, a, netip.Addr.Compare)
@@ -412,8 +413,7 @@ func (f *Observed) backendOverrides() map[lb.BackendID]state.Admin {
 	return overrides
 }
 
-// everyListenerDrains reports whether operators drain all listeners, so that the node
-// serves nothing on purpose.
+// everyListenerDrains reports whether operators have drained all listeners, so that the node is idle on purpose.
 func everyListenerDrains(f Observed) bool {
 	for _, l := range f.Config.Listeners {
 		if _, drains := f.Overrides.Listeners[l.Name]; !drains {

@@ -9,24 +9,26 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// A database that restarts after a failover claims to be the primary until it is demoted, and then discards its writes.
-// No check can tell it from the elected one. So the nodes remember the primary that serves, and replace it only
-// when it passes the check on none of them.
+// An old primary database that restarts after a failover still claims to be the primary. When it is demoted, any writes
+// that it accepted are discarded. No health check can tell it from the newly elected primary. The nodes therefore
+// remember which primary they use, and replace it only when it fails the check on all of them.
 
-// Primary is the backend that gets the writes of a pool on one node.
+// Primary is the backend to which one node sends a pool's writes.
 type Primary struct {
 	Address string `json:"address"`
-	Name    string `json:"name,omitempty"`   // the host name, by which it keeps its place at a new address
+	Name    string `json:"name,omitempty"`   // host name, which keeps it the primary if its address changes
 	Term    uint64 `json:"term"`             // grows with each replacement
-	Passes  bool   `json:"passes,omitempty"` // it is up on that node, and not drained
-	// Contested: another backend passed when this one last did. That is no successor, so it does not replace a busy primary.
+	Passes  bool   `json:"passes,omitempty"` // it is up from that node's point of view, and not drained
+	// Contested is set if another backend also passed the check when this one last did. That other backend is then not
+	// a newly elected successor, so it does not replace a primary that is merely busy.
 	Contested bool `json:"contested,omitempty"`
 }
 
-// Primaries has the primary of each pool with config.Pool.KeepsPrimary that has ever had one.
+// Primaries maps a pool's name to its primary. It covers the pools with config.Pool.KeepsPrimary that have ever had
+// one.
 type Primaries map[string]Primary
 
-// NextPrimaries returns the successor of f.Primaries. peers has those of the other live nodes.
+// NextPrimaries computes the primaries that follow f.Primaries. peers holds the primaries of the other live nodes.
 func NextPrimaries(f Observed, peers []Primaries) Primaries {
 	next, s := Primaries{}, &state.State{Health: f.Health, Up: f.Up, Admin: f.Overrides.Backends}
 	for _, p := range f.Config.Pools {
@@ -50,7 +52,7 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	best := strongest(p, claims)
 	i, term := best.indexIn(p), best.Term
 	contested := own.Contested && i == own.indexIn(p)
-	// Usable includes a primary without a result, for which the pool waits.
+	// A primary without a check result yet counts as Usable, and the pool waits for it.
 	if stays := best.Passes || i >= 0 && (facts[i].Verdict() == state.Usable || contested && facts[i].Verdict() == state.Busy); !stays {
 		if first := state.Select(state.PolicyOf(p), facts).Selected; len(first) > 0 && passes(first[0]) {
 			i, term = first[0], max(term, own.Term)+1
@@ -68,8 +70,8 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	return Primary{Address: p.Backends[i].Address, Name: p.Backends[i].Name, Term: term, Passes: passes(i), Contested: contested}
 }
 
-// strongest returns the claim whose backend serves on the most nodes, and among these the newest one. It ignores
-// backends that the pool lacks, and returns zero without others.
+// strongest returns the claim whose backend passes on the most nodes, and breaks ties by the highest term. It ignores
+// backends that are not in the pool, and returns the zero value if no claim remains.
 func strongest(p *config.Pool, claims []Primary) Primary {
 	claims = slices.DeleteFunc(claims, func(c Primary) bool { return c.indexIn(p) < 0 })
 	if len(claims) == 0 {
@@ -97,7 +99,7 @@ func (c Primary) indexIn(p *config.Pool) int {
 	return i
 }
 
-// addresses returns state.State.Primaries.
+// addresses returns the value for state.State.Primaries.
 func (all Primaries) addresses() map[string]string {
 	if len(all) == 0 {
 		return nil

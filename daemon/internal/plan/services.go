@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// services returns the backends of each L4 service.
+// services returns each L4 service with its backends, in the form that the fast path needs.
 func services(f Observed) []steering.SteeredService {
 	var all []steering.SteeredService
 	for _, s := range f.Config.Services {
@@ -29,8 +29,8 @@ func services(f Observed) []steering.SteeredService {
 	return all
 }
 
-// serviceBackends divides a service among the backends of its pool. Backups have no share
-// while enough other backends take new flows.
+// serviceBackends divides a service's flows among the backends of its pool. Backups get no share while enough other
+// backends take new flows.
 func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
 	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p, &state.State{Health: health, Up: f.Up, Admin: overrides})
@@ -51,7 +51,7 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || replies
 		keeps := up && reachable(b)
 		if s.Transport() == lb.TCP { // a server that fails its check or refuses new connections may still serve open ones
-			keeps = up || !p.Check.ClosesDown() || f.Disputes.Backends[id] // in a dispute the fault is this node's
+			keeps = up || !p.Check.ClosesDown() || f.Disputes.Backends[id] // in a dispute, this node is at fault
 		}
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),
@@ -73,7 +73,8 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 	return merge(withBackups(main, backup))
 }
 
-// withBackups takes the weights from the group that gets no new flows.
+// withBackups sets the weights of the idle group to 0. That is the backups, unless no main backend takes new flows and
+// a backup does.
 func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBackend {
 	takes := func(b steering.SteeredBackend) bool { return b.TakesNew }
 	idle := backup
@@ -86,8 +87,8 @@ func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBacke
 	return append(main, backup...)
 }
 
-// backupsJoin reports whether the backups serve beside other backends, because too few of these are up. A backend that is down
-// only for this node counts as up, because it still serves the other nodes.
+// backupsJoin reports whether backups should serve alongside the main backends, because too few of those are up. A
+// backend that is down only for this node counts as up, because it still serves the other nodes.
 func backupsJoin(f Observed, p *config.Pool, policy state.Policy, facts []state.Backend) bool {
 	facts = slices.Clone(facts)
 	for i, b := range p.Backends {
@@ -99,8 +100,8 @@ func backupsJoin(f Observed, p *config.Pool, policy state.Policy, facts []state.
 	return len(selected) > 1 && !facts[selected[0]].Backup && facts[selected[len(selected)-1]].Backup
 }
 
-// merge combines backends that differ only in their ports, if packets keep the port of
-// the service.
+// merge combines backends with the same address and target port, and adds up their weights. For example, 10.0.0.1:80
+// and 10.0.0.1:81 become one backend if packets keep the service's port.
 func merge(all []steering.SteeredBackend) []steering.SteeredBackend {
 	slices.SortStableFunc(all, func(a, b steering.SteeredBackend) int {
 		return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Port, b.Port), cmp.Compare(a.ID.Address, b.ID.Address))
@@ -170,8 +171,8 @@ func protect(p config.ProtectSettings, banned []netip.Prefix) ([]steering.Steere
 	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond, IPv6Prefix: p.IPv6Prefix}
 }
 
-// protectedBinds returns the addresses of the listening sockets if protect limits any source, except the one
-// for other nodes.
+// protectedBinds returns the listening addresses to which protect applies, or nil if it limits no source. The address
+// on which other nodes connect is exempt.
 func protectedBinds(f Observed) (binds []netip.AddrPort) {
 	for _, b := range f.Sockets {
 		if c := f.Config; (c.Protect.LimitsSources() || len(f.Banned) > 0) && (c.Cluster == nil || b.Bind != c.Cluster.CacheBind()) {

@@ -8,13 +8,13 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// The router still sends packets of a withdrawn VIP to this node, because its routes have
-// addresses, but no ports. This node forwards new connections to members that serve the VIP,
-// by separate rows, and keeps established ones. After the VIP is back, it first forwards segments
-// without a local connection to these members, until they have published their connections.
+// A VIP is withdrawn per port, but routes have no ports, so the router keeps sending its packets to this node. The node
+// keeps its established connections, and forwards new ones to members that serve the VIP, using a separate set of rows.
+// After the withdrawal ends, it still forwards segments that match no local connection to those members, until they
+// have published their connections.
 
-// planFailover selects the VIPs whose new connections go to other members, and these
-// members: those that serve all of the VIPs.
+// planFailover selects the VIPs whose new connections go to other members. It also selects those members, which must
+// serve all of the selected VIPs.
 func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
 	var to []string
 	first := true
@@ -48,9 +48,9 @@ func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (n
 	return notes
 }
 
-// failoverNodes returns the other members that serve a VIP. A member without a record is
-// starting, and counts as serving all VIPs. So does a member that gossip has not reported
-// yet, so that a new supervisor keeps forwarding the connections of its predecessor.
+// failoverNodes returns the other members that serve a VIP. A member that has published no record is starting, and is
+// assumed to serve all VIPs. So is a member that gossip has not reported yet, so that a new supervisor keeps forwarding
+// its predecessor's connections.
 func failoverNodes(f Observed, v steering.VIP) (names []string) {
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]

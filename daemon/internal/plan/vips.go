@@ -10,10 +10,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A node that lacks a VIP cannot take its connections from peers. New connections then stay on
-// the node that receives them, until every member has the VIP. Later segments are first looked
-// up on that node, until it has published them. Before that they depend on the choice of
-// the router, so the delay of gossip alone must not cause this state.
+// A node that lacks a VIP cannot take that VIP's connections from its peers. Until every member has the VIP, new
+// connections therefore stay on the node that receives them. Their later segments are looked up on the receiving node
+// first, until the connections are published. In the meantime they break if the router picks another node, so a mere
+// gossip delay must not put a VIP into this state.
 
 // MarkVIPs marks the VIPs whose new connections stay on the receiving node.
 func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
@@ -22,7 +22,7 @@ func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes
 	for _, v := range s.VIPs {
 		switch {
 		case slices.Contains(withdrawn, v): // no connection begins on this node
-		case f.Withdrawal.LocalOnly: // the status has the problem
+		case f.Withdrawal.LocalOnly: // the status already reports this
 			s.LocalOnly = append(s.LocalOnly, v)
 		case lack[v] != nil && !slices.Contains(f.AddedVIPs, v):
 			s.LocalOnly = append(s.LocalOnly, v)
@@ -34,8 +34,8 @@ func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes
 	return notes
 }
 
-// missingAt returns the live members that lack each VIP. A member without a record is
-// joining, and counts as having all.
+// missingAt maps each VIP to the live members that lack it. A member that has published no record is joining, and is
+// assumed to have all VIPs.
 func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 	found := map[steering.VIP][]string{}
 	for _, p := range f.Peers {
@@ -52,8 +52,8 @@ func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 	return found
 }
 
-// announced returns the VIPs that routers may send to this node: none while it starts or
-// drains, as for /readyz. A withdrawn node keeps those that no other node serves.
+// announced returns the VIPs to announce to routers. Like /readyz, it returns none while the node is starting or
+// draining. A withdrawn node keeps the VIPs that no other node serves.
 func announced(f Observed, d Desired) []netip.Addr {
 	switch {
 	case !d.Ready || d.State.Draining || AwaitsJoin(f.Epochs, f.Config.Node.Name):
@@ -64,8 +64,8 @@ func announced(f Observed, d Desired) []netip.Addr {
 	return d.Servable
 }
 
-// servable returns the addresses at which a listener or a service serves, sorted. A route has no port, so
-// one of them is enough. Services need the XDP program.
+// servable returns the sorted VIP addresses at which at least one listener or service can serve. One is enough, because
+// routes have no ports. Services count only if the XDP program is attached.
 func servable(f Observed) (all []netip.Addr) {
 	for _, l := range f.Config.Listeners {
 		if _, drains := f.Overrides.Listeners[l.Name]; !drains && !IsLocal(l.Bind.Addr(), f.Addresses) {
@@ -81,8 +81,7 @@ func servable(f Observed) (all []netip.Addr) {
 	return slices.Compact(all)
 }
 
-// DeadPeers returns the dead members whose kernels send no heartbeat replies either, so that no connection is
-// left there.
+// DeadPeers returns the members that answer neither gossip nor heartbeats, so that no connection can be left on them.
 func DeadPeers(f Observed) (names, notes []string) {
 	for _, p := range f.Peers {
 		if p.Self || p.State.Serves() {
@@ -100,8 +99,8 @@ func DeadPeers(f Observed) (names, notes []string) {
 	return names, notes
 }
 
-// AwaitsJoin reports whether a node knows a cluster that it has not joined yet. The members would drop the packets
-// that it forwards.
+// AwaitsJoin reports whether the node knows of a cluster that it has not joined yet. Until it joins, the members would
+// drop the packets that it forwards.
 func AwaitsJoin(epochs []steering.Epoch, name string) bool {
 	return len(epochs) > 0 && !ListedEver(epochs, name)
 }

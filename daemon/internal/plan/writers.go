@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// writers returns state.State.Writers.
+// writers returns the value for state.State.Writers.
 func writers(c *config.Config, s *state.State) (all map[string][]string) {
 	for _, p := range c.Pools {
 		if !p.OneAtATime() {
@@ -22,8 +22,9 @@ func writers(c *config.Config, s *state.State) (all map[string][]string) {
 	return all
 }
 
-// writersOf returns the primary, or else the first backend that is up. It adds those before it that have no result of their
-// check yet, and the busy ones if none is up, because the workers keep such a backend if it serves already.
+// writersOf returns the pool's primary, or else its first backend that is up. In the second case it also includes
+// earlier backends without a check result yet, and the busy backends if none is up, because the workers keep using such
+// a backend if it is already the writer.
 func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	if primary, has := s.Primaries[p.Name]; has {
 		return []string{primary}
@@ -43,7 +44,7 @@ func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	return addresses
 }
 
-// factsOf returns the backends of a pool for state.Select.
+// factsOf returns a pool's backends in the form that state.Select takes.
 func factsOf(p *config.Pool, s *state.State) []state.Backend {
 	facts := make([]state.Backend, len(p.Backends))
 	for i, b := range p.Backends {
@@ -52,7 +53,7 @@ func factsOf(p *config.Pool, s *state.State) []state.Backend {
 	return facts
 }
 
-// awaitsChecks reports whether a pool rejects clients only because backends have no result of their check yet.
+// awaitsChecks reports whether some pool would reject clients only because its backends have no check result yet.
 func awaitsChecks(c *config.Config, s *state.State) bool {
 	return slices.ContainsFunc(c.Pools, func(p *config.Pool) bool {
 		if !p.AwaitsCheck() {
