@@ -23,50 +23,53 @@ import (
 // Intervals of the controller.
 const (
 	measureEvery = 500 * time.Millisecond
-	// A peer that has a new fault waits for the confirmation, so a few measurements follow sooner.
+	// A peer that reports a new fault is waiting for this node to confirm it, so the next few measurements follow
+	// sooner.
 	quickEvery, quickMeasurements = 60 * time.Millisecond, 4
 )
 
 var reportTopic = gossip.Topic[report]{Spec: gossip.Readiness}
 
-// Options are the parts that a Controller uses. All are required.
+// Options supplies the components that a Controller uses. All are required.
 type Options struct {
 	Node    string
 	Cluster Cluster
 	Health  Health
 	Network Network
-	Traffic *Traffic // its caller runs it
+	Traffic *Traffic // the caller must run Traffic.Run
 	View    func() View
 	Down    func() []netip.Addr // peers that do not reply to heartbeats; none if this node has no XDP program
 	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
-	Changed func()              // is called after each change of State
-	Marker  string              // path of the file that exists while the node is withdrawn, for the next process
-	// Suspect: the node joins with a known fault. It starts as withdrawn, so that it gets no rows before a peer has confirmed that.
+	Changed func()              // called after each change of State
+	Marker  string              // file that exists while the node is withdrawn, so that the next process knows
+	// Suspect is set if the node joins with a known fault. It then starts out withdrawn, so that it gets no rows while
+	// it waits for a peer to confirm the fault.
 	Suspect bool
 	Log     *slog.Logger
 }
 
-// View is the state of the node.
+// View is the part of the node's state that a Controller needs.
 type View struct {
 	Config       *config.Config
-	Standby      bool              // it drains, or has not begun to serve
+	Standby      bool              // the node is draining, or has not started serving
 	Excluded     bool              // see cluster.Cluster.Excluded
-	Accepting    bool              // a worker responds, with all its threads
+	Accepting    bool              // at least one worker is responsive on all its threads
 	Stalled      bool              // no thread has accepted connections for some seconds
-	VIPs         []netip.Addr      // that it can serve, sorted
-	Replying     []netip.Addr      // the VIPs from which it sends replies: not those of direct server return
-	Detached     string            // why an interface of the fast path lacks its program; "": none does
-	Attached     bool              // the fast path has interfaces, and all have their program
+	VIPs         []netip.Addr      // the VIPs that the node can serve, sorted
+	Replying     []netip.Addr      // the VIPs from which the node sends replies, so excluding direct server return
+	Detached     string            // why a fast path interface lacks the XDP program; empty if none does
+	Attached     bool              // there are fast path interfaces, and all have the XDP program
 	Undiscovered map[string]bool   // pools without backends, because their discovery has never succeeded
-	Unresolved   map[string]bool   // host names in pools with balance: first that have never had an address
-	Members      []steering.Member // of the current epoch
+	Unresolved   map[string]bool   // never-resolved host names in pools with balance: first
+	Members      []steering.Member // the members of the current epoch
 	Overrides    map[lb.BackendID]state.Admin
-	Outdated     string // why it lacks the shared configuration of the cluster; "": it has that, or uses its file
-	Current      bool   // it has the shared configuration
+	Outdated     string // why the node lacks the cluster's shared configuration; normally empty
+	Current      bool   // the node runs the cluster's shared configuration
 }
 
-// inUse returns the view without the backends that get no new requests, and these backends. One of them must neither hide a lost
-// pool nor confirm that of a peer.
+// inUse returns v without the backends that get no new requests, and separately the set of those backends. Reaching
+// such a backend says nothing about real traffic, so it must neither hide that this node has lost a pool nor confirm
+// that a peer has.
 func (v View) inUse() (View, map[lb.BackendID]bool) {
 	c, unused := *v.Config, map[lb.BackendID]bool{}
 	c.Pools = slices.Clone(c.Pools)
@@ -76,7 +79,8 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 			facts[k] = state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: v.Overrides[b.ID(p.Name)]}
 		}
 		verdicts := state.Select(state.Policy{}, facts).Verdicts
-		// Without a check, and unless all others can be ejected, an idle backup gets only their failed requests.
+		// An idle backup counts as unused if the pool has no check and cannot eject all other backends, because it then
+		// gets only retries of their failed requests.
 		isUnused := func(v state.Verdict) bool {
 			return v.IsExcluded() || v == state.IdleBackup && p.Check == nil && p.Outlier.MaxEjected < 1
 		}
@@ -104,7 +108,8 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 	return v, unused
 }
 
-// hasVIPs also counts those of services, which a node without its XDP program cannot serve.
+// hasVIPs reports whether the node has any VIP. It counts services too, even if the node cannot serve them for lack of
+// the XDP program.
 func (v View) hasVIPs() bool { return len(v.VIPs)+len(v.Replying)+len(v.Config.Services) > 0 }
 
 // Cluster publishes and receives reports.
@@ -124,11 +129,11 @@ type Controller struct {
 	tracker  *tracker
 	measurer measurer
 	reports  gossip.Cache[report]
-	marked   Check  // the content of Options.Marker: the suspicion for which the node is withdrawn
-	failure  string // of the last publication
+	marked   Check  // the content of Options.Marker, which is the node's saved suspicion
+	failure  string // the last error from publishing, so that it is logged only once
 }
 
-// New returns a Controller with the state that the previous process had.
+// New returns a Controller that starts from the previous process's state.
 func New(o Options) *Controller {
 	marked, err := os.ReadFile(o.Marker)
 	c := &Controller{o: o, marked: Check(marked), wake: make(chan struct{}, 1)}
@@ -146,7 +151,7 @@ func (c *Controller) Wake() { signal(c.wake) }
 func signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
-	default: // a token is already there
+	default: // a signal is already pending
 	}
 }
 
@@ -181,7 +186,7 @@ func (c *Controller) Run(ctx context.Context) error {
 	}
 }
 
-// step decides once, and reports whether a peer has a new fault.
+// step evaluates the rules once, after measuring if measure is set. It reports whether a peer has a new fault.
 func (c *Controller) step(ctx context.Context, measure bool) bool {
 	view, unused := c.o.View().inUse()
 	c.o.Health.Ignore(unused)
@@ -203,8 +208,8 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	return len(fresh) > 0
 }
 
-// peers returns the other members. One that gossip has not reported yet counts as alive, so that a new process stays
-// withdrawn while it contacts the cluster.
+// peers returns the other live members. A member that gossip has not reported yet counts as alive, so that a new
+// process stays withdrawn while it is still contacting the cluster.
 func (c *Controller) peers(view View) map[string]peer {
 	reports := gossip.ByMember(reportTopic.ReadCached(c.o.Cluster, &c.reports))
 	lost, unresponsive, supervised := map[string]bool{c.o.Node: true}, map[string]bool{}, map[string]bool{}
@@ -234,7 +239,7 @@ func (c *Controller) publish(own report) {
 	}
 }
 
-// store replaces the state, and reports a change.
+// store replaces the state, and notifies the node if it has changed.
 func (c *Controller) store(s State) {
 	before := c.State()
 	if reflect.DeepEqual(s, before) {

@@ -1,19 +1,20 @@
-// Package readiness takes a node out of service that runs but cannot serve, for example because its switch port
-// drops packets. Gossip still reports such a node as alive, so it would keep its share of the clients.
+// Package readiness takes a node out of service if it is running but cannot serve, for example because its switch port
+// drops packets. Gossip still reports such a node as alive, so it would otherwise keep its share of the clients.
 //
-// A node withdraws if it has a fault on the path of the traffic and another node does not: it then gets no rows,
-// replies to no ARP request and announces no route.
+// A node withdraws if it has a fault on the traffic's path that another node does not have. It then gets no rows,
+// answers no ARP requests and announces no routes.
 //
-// Each node publishes a Report. A fault counts only after a peer has read the report, repeated the measurement,
-// and confirmed that it passes there. So a fault that all nodes share, such as a dead pool, withdraws no node, in
-// whatever order the nodes detect it; and neither does a crash or a partition, because these prevent the
-// confirmation.
+// Each node publishes a report of its faults. A fault counts only after a peer has read the report, repeated the
+// measurement, and confirmed that the same check passes there. A fault that all nodes share, such as a dead pool,
+// therefore withdraws no node, in whatever order the nodes detect it. Nor does a crash or a partition, because both
+// prevent the confirmation.
 //
-// Evidence is direct if the node knows its fault, such as a missing carrier or route. It is indirect if something has not
-// replied, which overload causes as well. Since a withdrawal adds to the load of the other nodes, at most a third withdraw
-// on indirect evidence.
+// Evidence is direct if the node can see the fault itself, such as a missing carrier or route. It is indirect if
+// something has merely failed to reply, which also happens under overload. A withdrawal adds to the other nodes' load,
+// so at most a third of the nodes withdraw on indirect evidence.
 //
-// Start at decide, which has the rules. tracker.go adds time, and Controller measures. traffic.go judges the traffic itself.
+// Start reading at decide, which contains the rules. tracker.go adds the timing, Controller takes the measurements, and
+// traffic.go evaluates real client traffic.
 //
 // The daemon calls New and Controller.Run, and the node reads Controller.State after each Options.Changed.
 package readiness
@@ -26,33 +27,35 @@ import (
 	"strings"
 )
 
-// Check names a measurement. Equal names on two nodes are comparable.
+// Check names a measurement, such as "link" or "pool api". Checks with the same name on two nodes measure the same
+// thing.
 type Check string
 
-// The checks. Those of a pool or a path end with its name.
+// These are the kinds of check, each with the condition under which it passes. A constant that ends in a space is a
+// prefix, followed by the name of the pool, path or listener.
 const (
 	linkCheck      Check = "link"   // the interfaces and gateways towards clients work
-	pathCheck      Check = "link "  // a part of linkCheck, see UplinkStatus
+	pathCheck      Check = "link "  // one of the paths that make up linkCheck works; see UplinkStatus
 	route4Check    Check = "route4" // replies from IPv4 VIPs have a default route
 	route6Check    Check = "route6"
-	xdpCheck       Check = "xdp"      // every interface of the fast path has its program
-	configCheck    Check = "config"   // it has the shared configuration
+	xdpCheck       Check = "xdp"      // every fast path interface has the XDP program
+	configCheck    Check = "config"   // the node has the shared configuration
 	poolCheck      Check = "pool "    // at least one backend is reachable
 	workersCheck   Check = "workers"  // a thread accepts connections
-	connectCheck   Check = "traffic " // the requests and connections of clients reach a backend of the pool
+	connectCheck   Check = "traffic " // real client traffic reaches a backend of the pool
 	nameCheck      Check = "name "    // a host name in a pool with balance: first has an address
 	handshakeCheck Check = "tcp "     // a listener, or the NAT services of a VIP, complete handshakes
-	tunnelCheck    Check = "tunnel"   // in Report.Confirms only: the node has read that it is unreachable
+	tunnelCheck    Check = "tunnel"   // only in report.Confirms: acknowledges being reported as unreachable
 )
 
-// pool returns the pool of a check, if the check is of a kind.
+// pool returns the pool name in c, if c is of the given kind.
 func (c Check) pool(kind Check) (name string, is bool) {
 	rest, is := strings.CutPrefix(string(c), string(kind))
 	name, _, _ = strings.Cut(rest, " ")
 	return name, is
 }
 
-// needsTraffic reports whether only the traffic of clients can show that the fault has ended.
+// needsTraffic reports whether only real client traffic can show that the fault has ended.
 func (c Check) needsTraffic() bool {
 	return strings.HasPrefix(string(c), string(handshakeCheck)) || strings.HasPrefix(string(c), string(connectCheck))
 }
@@ -85,27 +88,28 @@ func (c Check) severity() severity {
 	case strings.HasPrefix(string(c), string(poolCheck)), strings.HasPrefix(string(c), string(nameCheck)), c.needsTraffic():
 		return lostPool
 	}
-	return healthy // of a newer version
+	return healthy // an unknown check, from a newer version
 }
 
-// report is the gossip record of a node. A node without one counts as healthy, and confirms nothing.
+// report is the gossip record that each node publishes. A node without a report counts as healthy, and confirms
+// nothing.
 type report struct {
-	Standby      bool               `json:"standby,omitempty"` // it drains or starts, so it cannot take over
+	Standby      bool               `json:"standby,omitempty"` // the node is draining or starting, so it cannot take over
 	Withdrawn    bool               `json:"withdrawn,omitempty"`
 	Faults       map[Check]string   `json:"faults,omitempty"`        // the failing checks, with what each has found
-	Indirect     []Check            `json:"indirect,omitempty"`      // the faults for which it has only indirect evidence
-	Suspicion    Check              `json:"suspicion,omitempty"`     // why it is withdrawn, if the evidence was indirect
-	Unreachable  []string           `json:"unreachable,omitempty"`   // members that reply to gossip, but not to its heartbeats
-	Confirms     map[string][]Check `json:"confirms,omitempty"`      // by member: its faults that this node does not have
-	VIPs         []netip.Addr       `json:"vips"`                    // that it can serve, sorted
+	Indirect     []Check            `json:"indirect,omitempty"`      // the faults that rest on indirect evidence only
+	Suspicion    Check              `json:"suspicion,omitempty"`     // the check that withdrew the node, if the evidence was indirect
+	Unreachable  []string           `json:"unreachable,omitempty"`   // members that answer gossip, but not this node's heartbeats
+	Confirms     map[string][]Check `json:"confirms,omitempty"`      // for each member, its faults that this node does not share
+	VIPs         []netip.Addr       `json:"vips"`                    // the VIPs that the node can serve, sorted
 	ProbeTargets []netip.Addr       `json:"probe_targets,omitempty"` // see UplinkStatus
 }
 
-// reports has the reports of the live members that are not on standby, by name.
+// reports maps a member's name to its report. It covers the live members that are not on standby.
 type reports map[string]report
 
-// decision has the members that should take no traffic, with their reasons. A member whose list is empty has no
-// confirmed fault now, but may stay withdrawn for its suspicion.
+// decision maps each member that should take no traffic to the reasons. An empty list means that the member has no
+// confirmed fault at present, but may stay withdrawn because of its Suspicion.
 type decision map[string][]Check
 
 // decide applies the rules. It is a function of the reports alone, so nodes with equal reports agree.
@@ -149,11 +153,12 @@ func decide(all reports) decision {
 
 func (r report) isIndirect(c Check) bool { return c == tunnelCheck || slices.Contains(r.Indirect, c) }
 
-// maxSuspects returns how many members may be withdrawn on indirect evidence: a third, or one of two.
+// maxSuspects returns how many members may be withdrawn on indirect evidence. That is a third of them, but at least
+// one.
 func (all reports) maxSuspects() int { return max(1, len(all)/3) }
 
-// suspects returns the members that may be withdrawn on indirect evidence. If there are too many, the more severe fault
-// comes first, and then the member that is withdrawn already, so that they do not take turns.
+// suspects returns the members that may be withdrawn on indirect evidence. If there are too many, it prefers those with
+// more severe faults, and then those already withdrawn, so that members do not take turns at being withdrawn.
 func (all reports) suspects() []string {
 	ranks := map[string]severity{}
 	for name, r := range all {
@@ -176,7 +181,8 @@ func (all reports) suspects() []string {
 	return names[:min(len(names), all.maxSuspects())]
 }
 
-// isCommon reports whether most members have a fault. Its cause is then outside the nodes, even if one of them is spared.
+// isCommon reports whether most members have the indirect fault c. Its cause then lies outside the nodes, even if some
+// node is unaffected.
 func (all reports) isCommon(c Check) bool {
 	count := 0
 	for _, r := range all {
@@ -187,7 +193,7 @@ func (all reports) isCommon(c Check) bool {
 	return 2*count > len(all)
 }
 
-// confirmed returns the faults of a member that another one has confirmed, the most severe one first.
+// confirmed returns a member's faults that some other member has confirmed, most severe first.
 func (all reports) confirmed(name string) (faults []Check) {
 	if len(all[name].Faults) == 0 {
 		return nil
@@ -212,9 +218,10 @@ func bySeverity(a, b Check) int {
 	return cmp.Or(cmp.Compare(b.severity(), a.severity()), cmp.Compare(a, b))
 }
 
-// toleratedSeverity returns the worst severity with which members stay in service, given all in ascending order. A third of
-// the members with a link stay, so that a missing route to one pool does not move all traffic to one node.
-// Members with an old configuration stay only if no other one can serve.
+// toleratedSeverity returns the worst severity at which a member still stays in service, given every member's severity
+// in ascending order. At least a third of the members with a working link stay. For example, if five of six nodes lose
+// their route to one pool, all six stay, instead of one node getting all the traffic. Members with an outdated
+// configuration stay only if no other member can serve.
 func toleratedSeverity(sorted []severity) severity {
 	linked, _ := slices.BinarySearch(sorted, lostLink)
 	if linked == 0 {
@@ -230,8 +237,9 @@ func toleratedSeverity(sorted []severity) severity {
 // tunnel is the direction from one member to another.
 type tunnel struct{ from, to string }
 
-// isolated returns the members without which all tunnels work: a greedy vertex cover of the broken ones. If that takes more
-// than half of the members, the fault is in the network or the load, and it returns none.
+// isolated returns a small set of members whose removal leaves only working tunnels, as a greedy vertex cover of the
+// broken ones. If that would take more than half of the members, the cause is the network or overload, and it returns
+// nil.
 func (all reports) isolated() (names []string) {
 	var broken []tunnel
 	for from, r := range all {
@@ -252,8 +260,8 @@ func (all reports) isolated() (names []string) {
 	return names
 }
 
-// mostBroken returns the member with the most broken tunnels. In a tie, a receiver comes before a sender, and a withdrawn
-// member before one in service, so that the role does not alternate.
+// mostBroken returns the member with the most broken tunnels. In a tie it prefers a receiver to a sender, and a
+// withdrawn member to one in service, so that the choice does not alternate.
 func (all reports) mostBroken(broken []tunnel) string {
 	ends, incoming := map[string]int{}, map[string]int{}
 	for _, t := range broken {
@@ -273,7 +281,7 @@ func (all reports) mostBroken(broken []tunnel) string {
 	})
 }
 
-// unreachableFrom returns the members that a member cannot reach by tunnel, and that have confirmed this by gossip.
+// unreachableFrom returns the members that name cannot reach by tunnel, and that have acknowledged this by gossip.
 func (all reports) unreachableFrom(name string) (names []string) {
 	for _, to := range all[name].Unreachable {
 		if slices.Contains(all[to].Confirms[name], tunnelCheck) {
@@ -283,7 +291,7 @@ func (all reports) unreachableFrom(name string) (names []string) {
 	return names
 }
 
-// notReaching returns the members that cannot reach a member by tunnel, sorted.
+// notReaching returns the members that cannot reach name by tunnel, sorted.
 func (all reports) notReaching(name string) (names []string) {
 	for from, r := range all {
 		if slices.Contains(r.Unreachable, name) {

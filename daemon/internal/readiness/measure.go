@@ -13,10 +13,10 @@ import (
 
 // Bounds of a measurement.
 const (
-	poolsAtOnce     = 32              // whose routes are looked up; the others follow in later measurements
-	backendsPerPool = 16              // whose routes are looked up, if none has one
+	poolsAtOnce     = 32              // pools whose routes are looked up per measurement, in rotation
+	backendsPerPool = 16              // most backends per pool that are tried in search of a route
 	linkSettle      = 3 * time.Second // see result.settle
-	pathSettle      = 4 * time.Second // covers the default interval and timeout of the probes of paths
+	pathSettle      = 4 * time.Second // covers the default interval and timeout of path probes
 	workersSettle   = 5 * time.Second
 )
 
@@ -26,7 +26,7 @@ type Network interface {
 	Routable(to, from netip.Addr) bool
 }
 
-// Health has the results of the checks of backends. *health.Monitor implements it.
+// Health provides the results of backend health checks. *health.Monitor implements it.
 type Health interface {
 	Ignore(map[lb.BackendID]bool)
 	LostPools() map[string]time.Time
@@ -44,12 +44,12 @@ type measurer struct {
 	results      map[Check]result
 	probeTargets []netip.Addr
 	repeatSoon   bool              // see UplinkStatus.repeat
-	routes       map[string]result // by pool: whether a backend has a route
+	routes       map[string]result // for each pool, whether some backend has a route
 	next         int               // index of the pool whose routes are looked up next
 }
 
-// measure replaces the results. A node without VIPs attracts no traffic that others could serve, so it only has
-// that of its configuration.
+// measure runs the checks and replaces the results. A node without VIPs attracts no traffic that others could serve
+// instead, so it runs only configCheck.
 func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.results, m.probeTargets, m.repeatSoon = map[Check]result{}, nil, false
 	if v.Current || v.Outdated != "" {
@@ -70,7 +70,7 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.probeTargets, m.repeatSoon = s.probeTargets, s.repeat
 	m.results[workersCheck] = result{failed: v.Stalled, doubtful: !v.Accepting, passed: now, settle: workersSettle}
 	m.results[linkCheck] = result{failed: s.fault != "", indirect: s.silent, detail: s.fault, passed: s.passed, settle: linkSettle}
-	for name, r := range s.paths { // a path that is broken for all nodes must not hide the fault of another one
+	for name, r := range s.paths { // separate results, so that a path broken on all nodes cannot hide another fault
 		m.results[pathCheck+Check(name)] = result{failed: r.fault != "", indirect: r.silent, detail: r.fault, passed: r.passed, settle: linkSettle}
 	}
 	for vip, routed := range s.routed {
@@ -90,8 +90,9 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.measureNames(v, now)
 }
 
-// measureNames adds the results of the host names in pools with balance: first. A node that lacks one would write to another
-// backend than its peers. A name passes only with a usable backend, because nodes keep the last address of a deleted name.
+// measureNames adds a result for each host name in pools with balance: first. A node that cannot resolve such a name
+// would send writes to a different backend than its peers. A name passes only if its backend is usable, because nodes
+// keep the last address of a name that has been deleted.
 func (m *measurer) measureNames(v View, now time.Time) {
 	for _, p := range v.Config.Pools {
 		if !p.OneAtATime() || p.Names == nil {
@@ -129,11 +130,12 @@ func targetsOf(v View) UplinkTargets {
 }
 
 // measurePools finds the pools that this node cannot reach. If its link to the backends fails, the node still attracts
-// clients and answers them with errors, so it must notice that early. A pool is lost if no backend has a route, which shows
-// a failed link at once, or if its check reaches no backend and no real traffic does either.
+// clients and answers them with errors, so it must notice early. A pool is lost if no backend has a route, which
+// reveals a failed link at once, or if neither its health check nor real traffic reaches any backend.
 //
-// To bound the work, one call looks up the routes of poolsAtOnce pools, in rotation. wanted has the faults of the peers:
-// only for those does it look up the last successful check, which confirms that the pool itself works.
+// To limit the work, each call looks up the routes of only poolsAtOnce pools, in rotation. wanted holds the faults that
+// peers report. Only for those does it look up the last successful health check, which is needed to confirm that the
+// pool itself works.
 func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]time.Time, now time.Time) {
 	pools, routes := v.Config.Pools, map[string]result{}
 	for i, p := range pools {
@@ -162,8 +164,8 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]t
 	m.routes, m.next = routes, (m.next+poolsAtOnce)%max(1, len(pools))
 }
 
-// measurePaths treats the paths from a service to its backends as a pool. A node alone loses them if
-// the agents do not accept its tunnel packets.
+// measurePaths treats the paths from a service to its backends like a pool. A single node loses them if, for example,
+// the backends' agents reject its tunnel packets.
 func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]time.Time) {
 	for _, s := range v.Config.Services {
 		p, paths := v.Config.Pool(s.Pool), steering.PathPool(s.Name)
@@ -184,18 +186,18 @@ func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]t
 // settleOf returns result.settle for a check.
 func settleOf(c *config.Check) time.Duration { return c.Interval + c.Timeout + time.Second }
 
-// routable reports whether one of some evenly spaced backends has a route.
+// routable reports whether any backend has a route, trying up to backendsPerPool evenly spaced ones.
 func (m *measurer) routable(p *config.Pool) bool {
 	for i := 0; i < len(p.Backends); i += (len(p.Backends) + backendsPerPool - 1) / backendsPerPool {
 		at, err := netip.ParseAddrPort(p.Backends[i].Address)
-		if err != nil || m.network.Routable(at.Addr(), p.Bind) { // a Unix socket needs none
+		if err != nil || m.network.Routable(at.Addr(), p.Bind) { // a Unix socket needs no route
 			return true
 		}
 	}
 	return false
 }
 
-// repeat starts probes for the first few of some checks.
+// repeat triggers an immediate new measurement for up to poolsAtOnce of the checks.
 func (m *measurer) repeat(checks []Check) {
 	for _, c := range checks[:min(len(checks), poolsAtOnce)] {
 		if pool, is := c.pool(poolCheck); is {

@@ -11,7 +11,7 @@ import (
 
 const tunnelFix = "permit UDP port 6080 between the nodes, requests and replies, and check that `lbctl status` shows XDP on both"
 
-// problems explains each withdrawal in the cluster, and the faults of this node that cause none.
+// problems explains each withdrawal in the cluster, and any fault on this node that has not led to a withdrawal.
 func (t *tracker) problems(all reports, out decision, s State) (problems []api.Problem) {
 	names := s.WithdrawnPeers
 	if s.Withdrawn {
@@ -77,7 +77,7 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 		"check the network and the firewalls between that node and the backends; `ip neigh` and `lbctl backend list` there show more"
 }
 
-// poolsOf returns the pools that some checks have found unreachable, sorted.
+// poolsOf returns the sorted names of the pools that the given checks refer to.
 func poolsOf(checks []Check) (pools []string) {
 	for _, c := range checks {
 		for _, kind := range []Check{poolCheck, connectCheck} {

@@ -13,34 +13,37 @@ import (
 
 // Times and bounds of the tracker.
 const (
-	firstHoldDown = 5 * time.Second // without a fault, before a withdrawn node returns; it doubles if a cause repeats
+	firstHoldDown = 5 * time.Second // fault-free time before a withdrawn node returns; doubles if a cause recurs
 	maxHoldDown   = 80 * time.Second
-	forgetFlaps   = 10 * time.Minute // in service, after which the hold-down time is the first one again
+	forgetFlaps   = 10 * time.Minute // time in service after which the hold-down resets to firstHoldDown
 
-	// A trial begins with 1/256 of the node's weight. While no client arrives, the share grows by trialGrowth after each
-	// trialStep, so that a quiet site needs about as many connections for the verdict as a busy one.
+	// In a trial, a withdrawn node takes a little traffic to test whether it works again. It starts with 1/256 of its
+	// weight. While no client arrives, the share is multiplied by trialGrowth every trialStep, so that a quiet site
+	// reaches a verdict after about as many connections as a busy one.
 	trialStep, trialGrowth = 4 * time.Second, 4
 	trialFailures          = 2
 
-	joinTime    = 2 * time.Second        // in which a new member may not reply to heartbeats yet
-	reportAfter = 400 * time.Millisecond // for which a peer must be down: one more heartbeat
+	joinTime    = 2 * time.Second        // grace period in which a new member need not answer heartbeats
+	reportAfter = 400 * time.Millisecond // how long a peer must stay down before it is reported; one more heartbeat
 
-	maxFaults   = 256 // in a report
+	maxFaults   = 256 // per report
 	maxConfirms = 4   // per member in a report
 )
 
-// State is the result for the node. It is immutable.
+// State is the readiness decision for this node. It is immutable.
 type State struct {
 	Withdrawn bool
-	// Excluded is set if the node is withdrawn because the others have gone on without it.
+	// Excluded is set if the node is withdrawn because the other members have formed an epoch without it.
 	Excluded bool
-	// Trial is the part of its weight, in units of 1/steering.TrialScale, with which a withdrawn node tests whether it works again.
+	// Trial is the share of its weight with which a withdrawn node tests whether it works again, in units of
+	// 1/steering.TrialScale.
 	Trial int
-	// Unlinked is set if a peer reaches the clients and this node does not, even if too many have that fault for all to withdraw.
+	// Unlinked is set if a peer can reach the clients and this node cannot. It is set even if the node stays in service
+	// because too many nodes have the same fault.
 	Unlinked bool
 	// Kept lists the VIPs that a withdrawn node still announces, because no node in service is sure to announce them.
 	Kept []netip.Addr
-	// LocalOnly: new connections stay on this node, because a member that has rows cannot take them.
+	// LocalOnly is set if new connections must stay on this node, because some member that owns rows cannot take them.
 	LocalOnly      bool
 	WithdrawnPeers []string // sorted
 	Problems       []api.Problem
@@ -59,7 +62,7 @@ type input struct {
 // peer is another member.
 type peer struct {
 	report       report
-	weighted     bool // it has rows in the current epoch
+	weighted     bool // it owns rows in the current epoch
 	unresponsive bool // it serves, but does not answer gossip
 	supervised   bool // its heartbeats show that its supervisor runs
 	down         bool // it does not reply to the heartbeats of this node
@@ -68,21 +71,23 @@ type peer struct {
 // result is the state of a check on this node.
 type result struct {
 	failed   bool
-	indirect bool   // a failure only means that something has not replied
-	doubtful bool   // the check has not failed, but goes too badly to confirm the fault of a peer
+	indirect bool   // a failure means only that something did not reply
+	doubtful bool   // not failed, but doing too badly to confirm a peer's fault
 	detail   string // what a failed check has found
-	// stale: the last failed probe of a pool began at this time, so the fault may have ended; zero: the result is current.
+	// stale is when the last failed probe of a pool started. The fault may have ended since then. It is zero if the
+	// result is current.
 	stale  time.Time
-	passed time.Time // start of the last measurement, if it has passed
-	// settle bounds how much later than this node another one can detect the end of a fault that both have.
+	passed time.Time // when the last measurement started, if it passed
+	// settle is the longest time by which another node may lag behind this one in noticing that a shared fault has
+	// ended.
 	settle time.Duration
 
-	// The rest is for checks that need traffic.
-	succeeded  time.Time // the last success
-	unanswered int       // recent attempts since then, except those that may still succeed
+	// The remaining fields apply only to checks that need client traffic.
+	succeeded  time.Time // when an attempt last succeeded
+	unanswered int       // recent attempts since then, not counting those that may still succeed
 }
 
-// peerFault is a fault in the report of a member.
+// peerFault is a fault that a member has reported.
 type peerFault struct {
 	member string
 	check  Check
@@ -93,30 +98,31 @@ type tracker struct {
 	self    string
 	started time.Time
 
-	failing   map[Check]time.Time     // since when
-	failed    map[Check]time.Time     // when last, for the checks of the last input
-	received  map[peerFault]time.Time // when this node first read each
-	confirmed map[Check]time.Time     // since when each fault of this node is a reason to withdraw
-	listed    map[string]time.Time    // since when each peer is a live member
-	down      map[string]time.Time    // since when each does not reply to heartbeats
+	failing   map[Check]time.Time     // when each failing check started to fail
+	failed    map[Check]time.Time     // when each current check last failed or was doubtful
+	received  map[peerFault]time.Time // when this node first read each peer fault
+	confirmed map[Check]time.Time     // when each of this node's faults became a reason to withdraw
+	listed    map[string]time.Time    // when each peer became a live member
+	down      map[string]time.Time    // when each peer stopped answering heartbeats
 
 	withdrawn              bool
 	suspicion              Check // see report
 	trial                  int   // see State
 	trialBegan, trialGrown time.Time
-	lastCause              time.Time      // of the withdrawal
-	returned               time.Time      // end of the last withdrawal
-	holdDown               time.Duration  // of the current or last withdrawal
-	causes                 map[Check]bool // of the withdrawals since the hold-down time was the first one, at most maxFaults
+	lastCause              time.Time      // when there was last a reason to be withdrawn
+	returned               time.Time      // when the last withdrawal ended
+	holdDown               time.Duration  // hold-down time for the current or last withdrawal
+	causes                 map[Check]bool // causes of withdrawals since holdDown was last reset; at most maxFaults
 }
 
-// newTracker returns the tracker of a node. withdrawn is the state of the previous process, which lasts for the hold-down
-// time, in which the new one measures.
+// newTracker returns a tracker. withdrawn is the previous process's state. It is kept for the hold-down time, which
+// gives the new process time to measure.
 func newTracker(self string, withdrawn bool, now time.Time) *tracker {
 	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown, causes: map[Check]bool{}}
 }
 
-// step applies an input. fresh lists the checks that a peer has just reported or confirmed, which this node should repeat soon.
+// step processes one input, and returns this node's report and state. fresh lists the checks that a peer has just
+// reported or confirmed, which this node should repeat soon.
 func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Check) {
 	own = report{Standby: in.standby, Withdrawn: t.withdrawn, Suspicion: t.suspicion, VIPs: in.vips, ProbeTargets: in.probeTargets}
 	own.Faults, own.Unreachable = t.faults(in, now), t.unreachable(in, now)
@@ -127,7 +133,7 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	}
 	own.Confirms, fresh = t.confirmations(in, now)
 
-	candidates := reports{t.self: own} // also on standby, so that a broken node starts as withdrawn
+	candidates := reports{t.self: own} // included even on standby, so that a broken node starts out withdrawn
 	for name, p := range in.peers {
 		if !p.report.Standby {
 			candidates[name] = p.report
@@ -145,9 +151,10 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 			serving = append(serving, name)
 		}
 	}
-	// A node withdraws only while another one has rows, and returns at once if it is the last or if too many are suspected.
+	// A node withdraws only while another node in service owns rows. It returns at once if it is the last one left, or
+	// if too many nodes are under suspicion.
 	switch {
-	case serving != nil && in.excluded: // no peer could confirm that
+	case serving != nil && in.excluded: // no peer could confirm an exclusion, so none is needed
 		t.withdraw(configCheck, false, now)
 	case serving == nil, t.suspicion != "" && out[t.self] == nil:
 		t.restore(now)
@@ -177,8 +184,9 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	return own, s, append(fresh, again...)
 }
 
-// outlasts reports whether a cause has outlasted its confirmation. Only this node may have probed during a short outage of a
-// pool, and then its peers confirm a fault that has ended. again lists the causes that need a new probe for that.
+// outlasts reports whether some cause was still present after a peer confirmed it. This matters because, during a short
+// outage of a pool, only this node may have probed it. Its peers would then confirm a fault that has already ended.
+// again lists the causes that need a new probe to settle this.
 func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool, again []Check) {
 	confirmed := map[Check]time.Time{}
 	for _, c := range causes {
@@ -193,7 +201,7 @@ func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool,
 	return lasts, again
 }
 
-// withdraw takes the node out of service, or records another cause if it is out already.
+// withdraw takes the node out of service, or records the new cause if it is already withdrawn.
 func (t *tracker) withdraw(cause Check, indirect bool, now time.Time) {
 	t.lastCause, t.suspicion, t.trial = now, "", 0
 	if indirect {
@@ -220,8 +228,9 @@ func (t *tracker) restore(now time.Time) {
 	}
 }
 
-// advanceTrial decides about a node whose fault only clients can reveal. The node withdrew because no attempt succeeded, so
-// one success returns it. It also returns if no client has arrived by the time that its share is full.
+// advanceTrial runs the trial of a node whose fault only client traffic can reveal. The node withdrew because no
+// attempt succeeded, so a single success returns it to service. It also returns if its share reaches the full weight
+// without any client arriving.
 func (t *tracker) advanceTrial(r result, now time.Time) {
 	switch {
 	case t.trial == 0 && r.unanswered > 0: // earlier failures must not count against the trial
@@ -242,8 +251,9 @@ func (t *tracker) advanceTrial(r result, now time.Time) {
 	}
 }
 
-// faults returns the failing checks. Beyond maxFaults it keeps the newest, because old ones may be those of pools that are
-// dead for all nodes. A withdrawn node has no traffic to judge, so it keeps the verdict for which it withdrew.
+// faults returns the failing checks. If there are more than maxFaults it keeps the newest, because old ones may belong
+// to pools that are dead for all nodes. A withdrawn node gets no traffic to evaluate, so it keeps reporting the traffic
+// fault for which it withdrew.
 func (t *tracker) faults(in input, now time.Time) map[Check]string {
 	failing, failed := map[Check]time.Time{}, map[Check]time.Time{}
 	for c, r := range in.results {
@@ -288,9 +298,10 @@ func (t *tracker) unreachable(in input, now time.Time) (names []string) {
 	return names
 }
 
-// confirmations returns the faults of each peer that this node does not have. It needs a measurement that began after the
-// report arrived, because the peer may have been the first to detect a common fault. And the check must have passed for
-// some time, because the peer may be the last to detect the end of one.
+// confirmations returns, for each peer, its faults that this node does not share. Two conditions guard against
+// confirming a fault that both nodes have. The passing measurement must have started after the report arrived, because
+// the peer may simply have noticed the fault first. And the check must have been passing for its settle time, because
+// the peer may simply be the last to notice that the fault has ended.
 func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]Check, fresh []Check) {
 	confirms = map[string][]Check{}
 	received := map[peerFault]time.Time{}
@@ -300,7 +311,7 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 			f := peerFault{name, c}
 			r, measured := in.results[c]
 			if !measured {
-				continue // it counts as fresh when this node has the check, so that a probe follows
+				continue // once this node has the check, the fault counts as fresh and triggers a probe
 			}
 			received[f] = cmp.Or(t.received[f], now)
 			if r.failed {
@@ -326,8 +337,8 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 	return confirms, fresh
 }
 
-// keepsConnections reports whether a member in service cannot take connections from this node: the tunnel to it is broken, or
-// both have lost a link, perhaps in different networks.
+// keepsConnections reports whether this node must keep its new connections because some member in service cannot take
+// them. Either the tunnel to that member is broken, or both nodes have lost a link, perhaps on different networks.
 func keepsConnections(own report, in input, serving, unreachable []string) bool {
 	_, unlinked := own.Faults[linkCheck]
 	return slices.ContainsFunc(serving, func(name string) bool {
@@ -336,9 +347,9 @@ func keepsConnections(own report, in input, serving, unreachable []string) bool 
 	})
 }
 
-// lackedBy returns the VIPs of this node that none of some peers can serve. A peer without a report has all.
-// An unresponsive one has none, because routers drop the routes of a stopped supervisor. For an excluded node, all peers
-// look like that, so it goes by their heartbeats.
+// lackedBy returns this node's VIPs that none of the named peers can serve. A peer without a report is assumed to serve
+// all VIPs. An unresponsive peer serves none, because routers drop the routes of a stopped supervisor. To an excluded
+// node all peers look unresponsive, so it relies on their heartbeats instead.
 func lackedBy(in input, names []string) (vips []netip.Addr) {
 	for _, vip := range in.vips {
 		served := slices.ContainsFunc(names, func(name string) bool {

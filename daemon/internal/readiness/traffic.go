@@ -16,51 +16,58 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// No list of probes covers all firewalls, filters and routes between a client and a worker. But all of them have one result:
-// SYNs arrive, and no handshake completes. Likewise, every fault between a worker and a pool makes its connections fail.
+// No set of probes can cover every firewall, filter and route between a client and a worker. But a fault in any of them
+// has the same symptom: SYNs arrive, and no handshake completes. Likewise, any fault between a worker and a pool makes
+// the worker's connections fail.
 //
-// A flood of SYNs has that result as well, if no real client connects. The secret hash spreads its flows over all nodes, so a
-// peer confirms the fault only if most of its own SYNs complete. A flood of a few flows may miss that peer, so a fault needs
-// several flows. And all handshakes of one flow reach one peer, so those that confirm must be of different flows. A stranger can
-// still imitate all that at a listener without clients, so a node that completes a handshake at any VIP has no fault.
+// A SYN flood has that symptom too, if no real client connects. These rules keep a flood from withdrawing a node:
+//   - The secret hash spreads a flood over all nodes, so a peer confirms the fault only if most of its own SYNs
+//     complete.
+//   - A flood with only a few flows may miss that peer, so a fault requires several flows.
+//   - All handshakes of one flow reach the same peer, so the handshakes that confirm a fault must come from different
+//     flows.
+//   - An attacker could still imitate all this at a listener without clients, so a node that completes a handshake at
+//     any VIP has no fault.
 const (
 	stallMemory   = 10 * time.Second // how long an attempt counts
-	stallAfter    = 2 * time.Second  // from the first SYN without a handshake
+	stallAfter    = 2 * time.Second  // how long after the first SYN a missing handshake counts as a fault
 	faultFlows    = 8
-	faultConnects = 3 // no stranger can make these fail, so fewer are enough
-	manyConnects  = 8 // this many failures need not wait for stallAfter, but only for measureEvery
-	// successMemory is how long a success of real traffic outweighs the failed checks of a pool.
+	faultConnects = 3 // lower than faultFlows, since no attacker can make these fail
+	manyConnects  = 8 // with this many failures, wait only measureEvery instead of stallAfter
+	// successMemory is how long one success of real traffic outweighs a pool's failed health checks.
 	successMemory = 3 * time.Second
-	// The status has a problem with fewer flows if their clients repeat the SYNs, as scanners do not. These count
-	// for passMemory, because a quiet site has no three clients within stallMemory.
+	// The status reports a problem for fewer flows than faultFlows if their clients retransmit their SYNs, which
+	// scanners do not do. These flows are remembered for passMemory, because a quiet site may not see three clients
+	// within stallMemory.
 	problemFlows, synsPerFlow = 3, 2
 
-	// A check passes with this many handshakes, if they are passShare of the SYNs, and of that share of different flows.
+	// A check passes after this many handshakes, provided that they make up passShare of the SYNs and come from enough
+	// different flows; see isSpread.
 	passHandshakes = 8
 	passShare      = 0.75
 	passMemory     = time.Minute
 	trafficSettle  = 3 * time.Second
 
-	// loadShare is the inverse of the share of the time that reading the counts may take, in large configurations.
+	// Reading the counts may take at most 1/loadShare of the time, which matters in large configurations.
 	loadShare = 20
 	maxPause  = 2 * time.Second // so that one slow reading does not blind the node
 
-	// A withdrawal needs three readings, one after the other: the fault, a peer's success, and the fault again. Clients
-	// fail meanwhile, so a new suspicion makes a few readings follow sooner.
+	// A withdrawal takes three consecutive readings: the fault, a peer's success, and the fault again. Clients fail in
+	// the meantime, so after a new suspicion the next few readings follow sooner.
 	hurriedEvery, hurriedReadings = 125 * time.Millisecond, 16
 )
 
 const handshakeFix = "permit the port in the firewall of the host, check the route of replies (ip route get CLIENT from VIP; rp_filter), " +
 	"and let the switch port send from the VIP; for NAT, also check the backends"
 
-// Counts has the traffic of a node in an interval.
+// Counts summarises a node's traffic during one interval.
 type Counts struct {
-	// Clients has the handshakes by listener, and with the port 0 those of the NAT services of a VIP.
+	// Clients counts the handshakes by listener address. An entry with port 0 covers the NAT services of that VIP.
 	Clients map[netip.AddrPort]steering.Handshakes
 	Pools   map[string]PoolCounts
 }
 
-// PoolCounts has the attempts that have reached a backend, whatever it replied, and those that got no connection.
+// PoolCounts counts the attempts that reached a backend, whatever it replied, and those that failed to connect.
 type PoolCounts struct{ Reached, Unconnected uint64 }
 
 // Traffic compares the attempts of real clients with their successes. A node without a cluster uses it
@@ -69,13 +76,13 @@ type Traffic struct {
 	take    func(pending bool) Counts
 	changed func()
 	hurries chan struct{} // see hurry
-	news    chan struct{} // gets a token after each hurried reading
+	news    chan struct{} // signalled after each hurried reading
 
 	history map[Check]intervals // owned by Run
 	latest  atomic.Pointer[trafficResults]
 }
 
-// interval has the attempts (SYNs) and the successes (Completed) between two readings. Those of a pool have no Flows.
+// interval counts the attempts (SYNs) and successes (Completed) between two readings. For a pool, Flows is unused.
 type interval struct {
 	steering.Handshakes
 	began, ended time.Time
@@ -90,8 +97,8 @@ type trafficResults struct {
 	stalled []string // sorted
 }
 
-// NewTraffic returns a Traffic. take returns the counts since its last call. Unless pending is set, it may omit handshakes
-// while no SYN arrives. changed is called after each change of State.
+// NewTraffic returns a Traffic. take must return the counts since its previous call. If its argument pending is false,
+// it may omit handshakes as long as no SYN arrives. changed is called after each change of State.
 func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
 	t := &Traffic{take: take, changed: changed, hurries: make(chan struct{}, 1), news: make(chan struct{}, 1), history: map[Check]intervals{}}
 	t.latest.Store(&trafficResults{})
@@ -100,7 +107,7 @@ func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
 
 // Run reads the counts until ctx ends.
 func (t *Traffic) Run(ctx context.Context) error {
-	t.take(true) // these are from before the start
+	t.take(true) // discard the counts from before the start
 	last, hurried := time.Now(), 0
 	var took time.Duration
 	for {
@@ -183,8 +190,8 @@ func (t *Traffic) add(counts Counts, began, now time.Time) {
 	}
 }
 
-// lastHandshake returns when a client last connected to any VIP. Handshakes without SYNs do not count, because they come from
-// this host or go to its own addresses.
+// lastHandshake returns when a client last connected to any VIP. Handshakes for which no SYN was counted are ignored,
+// because they come from this host or go to its own addresses.
 func (t *Traffic) lastHandshake() (last time.Time) {
 	for _, all := range t.history {
 		if at := all.lastSuccess(); at.After(last) && all.sum().Flows != 0 {
@@ -194,7 +201,7 @@ func (t *Traffic) lastHandshake() (last time.Time) {
 	return last
 }
 
-// judgeHandshakes returns the result of a listener. Only the SYNs after the last success count against it.
+// judgeHandshakes evaluates a listener. Only SYNs that arrived after succeeded count against it.
 func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 	failing := all.after(succeeded).after(now.Add(-stallMemory))
 	r := failing.judge(bits.OnesCount64(failing.sum().Flows) >= faultFlows, stallAfter, now)
@@ -207,8 +214,8 @@ func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 	return r
 }
 
-// judgePool returns the result of a pool. An overloaded one drops the connections of all nodes at random, so a node that loses
-// many itself confirms nothing.
+// judgePool evaluates a pool. An overloaded pool drops connections from all nodes at random, so a node that loses many
+// of its own connections must not confirm a peer's fault.
 func (all intervals) judgePool(now time.Time) result {
 	failing := all.after(all.lastSuccess())
 	count, wait := int(failing.sum().SYNs), stallAfter
@@ -224,7 +231,8 @@ func (all intervals) judgePool(now time.Time) result {
 	return r
 }
 
-// judge returns the result of intervals without a success. It is a failure if they have enough attempts and began long enough ago.
+// judge evaluates intervals that contain no success. The check fails if enough is set and the first interval ended at
+// least wait ago.
 func (all intervals) judge(enough bool, wait time.Duration, now time.Time) result {
 	r := result{settle: trafficSettle}
 	if enough && now.Sub(all[0].ended) >= wait {
@@ -264,7 +272,8 @@ func (all intervals) lastSuccess() time.Time {
 	return time.Time{}
 }
 
-// lastSuccesses returns the sum and the start of the newest intervals with n successes. The time is zero if there are fewer.
+// lastSuccesses sums the newest intervals until they contain n successes, and returns the sum and when they began. The
+// time is zero if there are fewer than n successes.
 func (all intervals) lastSuccesses(n uint64) (sum steering.Handshakes, began time.Time) {
 	for _, i := range slices.Backward(all) {
 		sum = sum.Plus(i.Handshakes)
@@ -279,7 +288,8 @@ func mostlySucceed(sum steering.Handshakes) bool {
 	return float64(sum.Completed) >= passShare*float64(sum.SYNs)
 }
 
-// isSpread reports whether the flows have set about as many of the 64 bits as different ones would.
+// isSpread reports whether the handshakes come from mostly different flows. Each flow sets one of the 64 bits in Flows,
+// so it compares the number of set bits with the number expected if all flows differed.
 func isSpread(sum steering.Handshakes) bool {
 	expected := 64 * (1 - math.Pow(63.0/64, float64(max(sum.SYNs, sum.Completed))))
 	return float64(bits.OnesCount64(sum.Flows)) >= passShare*expected
@@ -292,8 +302,8 @@ func targetName(at netip.AddrPort) string {
 	return at.String()
 }
 
-// measure adds the last results. With wanted checks, it also adds those without traffic, so that the traffic
-// after the report of a peer counts.
+// measure copies the latest results into results. It also adds an empty result for each wanted check that has no
+// traffic yet, so that traffic arriving after the peer's report can confirm it.
 func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
 	for c := range wanted {
 		if c.needsTraffic() {
@@ -303,7 +313,7 @@ func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
 	maps.Copy(results, t.latest.Load().checks)
 }
 
-// State has the problem, if any.
+// State returns a State that contains only the problem of stalled handshakes, if there is one.
 func (t *Traffic) State() (s State) {
 	if stalled := t.latest.Load().stalled; stalled != nil {
 		s.Problems = []api.Problem{{Subject: "VIP " + words.SomeOf(stalled), Text: "receives SYNs on this node, but completes no handshake",

@@ -16,50 +16,53 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// A Prober measures whether a host can send replies to clients: it reads links and routes from the kernel, and probes
-// gateways by ARP and neighbour discovery, because a switch port can fail without losing its carrier. Traffic cannot replace these probes:
-// if that happens to the node that replies to ARP for a VIP, no node receives any.
+// A Prober measures whether the host can send replies to clients. It reads links and routes from the kernel. It also
+// probes gateways by ARP and neighbour discovery, because a switch port can fail without losing its carrier. Watching
+// the traffic cannot replace these probes: if the port fails on the node that answers ARP for a VIP, no node receives
+// any traffic.
 //
 // Start at Prober.Probe. uplink_neighbours.go has the probes.
 
-const maxVIPs = 8 // per IP version, whose routes are looked up
+const maxVIPs = 8 // most VIPs per IP version whose routes are looked up
 
-// resolved has the states of a neighbour that has replied to the kernel.
+// resolved is the mask of kernel neighbour states in which the neighbour has replied.
 const resolved = unix.NUD_REACHABLE | unix.NUD_STALE | unix.NUD_DELAY | unix.NUD_PROBE
 
-// Route lookups for these addresses find the way to the Internet. No packet is sent to them. They belong to a root name server,
-// so hosts with a full table instead of a default route have a route as well.
+// Looking up a route to these addresses finds the way to the Internet. No packet is sent to them. They belong to a root
+// name server, so even a host with a full table and no default route has a route to them.
 var (
 	internet4 = netip.MustParseAddr("198.41.0.4")
 	internet6 = netip.MustParseAddr("2001:503:ba3e::2:30")
 )
 
-// UplinkTargets describes how packets of clients reach the host.
+// UplinkTargets describes how clients' packets reach the host.
 type UplinkTargets struct {
-	vips         []netip.Addr // sources of replies
-	announce     []string     // interfaces on which it replies to ARP for VIPs
-	routers      []netip.Addr // that get routes to the VIPs; one is enough
-	uplinks      []string     // interfaces of unnumbered routers, which count as Routers
+	vips         []netip.Addr // the source addresses of replies
+	announce     []string     // interfaces on which the node answers ARP for VIPs
+	routers      []netip.Addr // routers to which VIPs are announced; one working router is enough
+	uplinks      []string     // interfaces to unnumbered routers, treated like routers
 	fastpath     []string     // interfaces that receive packets to VIPs
-	probeTargets []netip.Addr // UplinkStatus.ProbeTargets of other nodes
+	probeTargets []netip.Addr // UplinkStatus.probeTargets from other nodes
 }
 
 // ProbeResult is the state of some links and gateways.
 type ProbeResult struct {
-	fault  string    // a clause, such as "eth0 has no link"; "": none
-	silent bool      // the fault rests on lost probes alone
-	passed time.Time // all worked at this time or later; zero: unknown
+	fault  string    // a clause such as "eth0 has no link", or empty
+	silent bool      // the only evidence for the fault is unanswered probes
+	passed time.Time // everything has worked at or after this time; zero if unknown
 }
 
 // UplinkStatus is the result of a measurement.
 type UplinkStatus struct {
 	ProbeResult
-	// paths has parts of Result, by names that are equal on all nodes: lan0, lan1 and so on for UplinkTargets.Announce, gateway4,
-	// gateway6, routers and static.
+	// paths breaks ProbeResult down by path. The names are the same on all nodes: lan0, lan1 and so on for the
+	// interfaces in UplinkTargets.announce, then gateway4, gateway6, routers and static.
 	paths map[string]ProbeResult
-	// routed has one VIP per IP version: the first without a default route (false), or else any (true).
+	// routed has one entry per IP version. It maps the first VIP without a default route to false or, if all have one,
+	// any VIP to true.
 	routed map[netip.Addr]bool
-	// probeTargets are addresses in the networks of UplinkTargets.Announce for other nodes to probe: those of this host, and of neighbours.
+	// probeTargets lists addresses that other nodes can probe in the networks of UplinkTargets.announce. They belong to
+	// this host and its neighbours.
 	probeTargets []netip.Addr
 	repeat       bool // a probe is overdue, so the next call should follow soon
 }
@@ -68,12 +71,12 @@ type UplinkStatus struct {
 type Prober struct {
 	kernel *netlink.Handle
 	probes *probes
-	vrf    int // index of the VRF of this process; 0: none
+	vrf    int // index of this process's VRF, or 0
 
-	adjacent map[netip.Addr]string // by router: the interface in whose network it was last
+	adjacent map[netip.Addr]string // for each router, the interface on which it was last directly connected
 
-	links  map[int]netlink.Link // read since the last Probe
-	status UplinkStatus         // of the Probe in progress
+	links  map[int]netlink.Link // cache of the links read since the last Probe
+	status UplinkStatus         // the result that the current Probe is building
 }
 
 // OpenProber opens the sockets. Without CAP_NET_RAW, a Prober sends no probes and relies on the carrier.
@@ -93,8 +96,9 @@ func (p *Prober) Close() error {
 	return p.probes.close()
 }
 
-// Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it about
-// twice a second: a neighbour is silent after 1.4 s and 12 probes without a reply, see UplinkStatus.repeat.
+// Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it
+// about twice a second, and sooner if UplinkStatus.repeat is set. A neighbour counts as silent after 1.4 s and 12
+// unanswered probes.
 func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
 	clear(p.links)
 	maps.DeleteFunc(p.adjacent, func(a netip.Addr, _ string) bool { return !slices.Contains(t.routers, a) })
@@ -127,7 +131,7 @@ func (p *Prober) path(name string) func(passed time.Time, fault error) {
 	}
 }
 
-// silenceError is a fault that rests on lost probes.
+// silenceError is a fault whose only evidence is unanswered probes.
 type silenceError struct{ error }
 
 func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
@@ -141,8 +145,8 @@ func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
 	return r
 }
 
-// Routable reports whether the kernel has a route to an address over an interface with a link, as of the last Probe. from is
-// the source address; invalid: any.
+// Routable reports whether the kernel has a route to an address over an interface that had a link at the last Probe.
+// from is the source address, and the zero value means any.
 func (p *Prober) Routable(to, from netip.Addr) bool {
 	h, err := p.route(to, from)
 	return err == nil && (h.local || hasLink(h.link))
@@ -154,13 +158,13 @@ type hop struct {
 	address netip.Addr
 	direct  bool // the route has no gateway
 	local   bool
-	path    string // of a default route, in UplinkStatus.Paths
+	path    string // for a default route, its key in UplinkStatus.paths
 }
 
 // route returns the hop of a connection that this process opens.
 func (p *Prober) route(to, from netip.Addr) (hop, error) { return p.routeIn(p.vrf, to, from) }
 
-// replyVRF returns the index of the VRF that routes the replies to clients: the one in which their packets arrive.
+// replyVRF returns the index of the VRF that routes replies to clients, which is the VRF in which their packets arrive.
 func (p *Prober) replyVRF(t UplinkTargets) int {
 	for _, name := range slices.Concat(t.announce, t.fastpath) {
 		link, err := p.kernel.LinkByName(name)
@@ -203,7 +207,7 @@ func (p *Prober) routeIn(vrf int, to, from netip.Addr) (h hop, err error) {
 	return h, nil
 }
 
-// defaultRoutes returns the distinct hops of replies to the Internet, and fills UplinkStatus.Routed.
+// defaultRoutes returns the distinct next hops for replies to the Internet, and fills in UplinkStatus.routed.
 func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
 	for i, to := range []netip.Addr{internet4, internet6} {
 		sources := slices.DeleteFunc(slices.Clone(vips), func(a netip.Addr) bool { return a.Is4() != to.Is4() })
@@ -227,11 +231,11 @@ func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
 	return hops
 }
 
-// unlinkedHops returns the hops of a multipath route that have no link, and to which the kernel still sends a share of the
-// flows. It does so unless ignore_routes_with_linkdown is set.
+// unlinkedHops returns the next hops of a multipath route that have lost their link but still get a share of the flows.
+// The kernel keeps using such hops unless ignore_routes_with_linkdown is set.
 func (p *Prober) unlinkedHops(vrf int, to, from netip.Addr) (hops []hop) {
 	routes, _ := p.kernel.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice(), OifIndex: vrf, FIBMatch: true})
-	for _, r := range routes { // none after an error
+	for _, r := range routes { // empty after an error
 		for _, next := range r.MultiPath {
 			if next.Flags&(unix.RTNH_F_LINKDOWN|unix.RTNH_F_DEAD) != unix.RTNH_F_LINKDOWN {
 				continue
@@ -288,8 +292,8 @@ func (p *Prober) checkRouters(routers []netip.Addr, uplinks []string) (passed ti
 	return passed, fault
 }
 
-// checkRouter checks the way to a router. An interface that is set down loses its routes, and the default route then hides that
-// the router was adjacent there.
+// checkRouter checks the path to a router. It remembers where the router was directly connected, because an interface
+// that is set down loses its routes, and the default route would then hide the failure.
 func (p *Prober) checkRouter(a netip.Addr) (passed time.Time, fault error) {
 	h, err := p.route(a, netip.Addr{})
 	switch {
@@ -314,7 +318,8 @@ func (p *Prober) checkLink(name string) (passed time.Time, fault error) {
 	return p.probes.now, nil
 }
 
-// linkNamed returns an interface that has a link, or else the fault. Both are nil if the kernel does not respond.
+// linkNamed returns the named interface if it has a link, and otherwise the fault. Both results are nil if the kernel
+// does not respond.
 func (p *Prober) linkNamed(name string) (link netlink.Link, fault error) {
 	link, err := p.kernel.LinkByName(name)
 	switch {
@@ -328,7 +333,8 @@ func (p *Prober) linkNamed(name string) (link netlink.Link, fault error) {
 	return link, nil
 }
 
-// checkLAN checks an interface on which VIPs are announced. Without a gateway there, a reply of any host shows that it works.
+// checkLAN checks an interface on which VIPs are announced. If there is no gateway on it, a reply from any host shows
+// that it works.
 func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr) (passed time.Time, fault error) {
 	link, fault := p.linkNamed(name)
 	if link == nil {
@@ -347,7 +353,8 @@ func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr
 	})
 	p.status.probeTargets = append(p.status.probeTargets, g.probeTargets()...)
 	if g.silent {
-		// The only neighbour that another node knows may be this one, and then it could not confirm the fault.
+		// Publish more probe targets. This node may be the only neighbour that a peer knows, and the peer could then
+		// not confirm the fault.
 		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
 		p.status.probeTargets = append(p.status.probeTargets, known[:min(len(known), maxHosts/2)]...)
 		return passed, silenceError{fmt.Errorf("no host responds on %s", name)}
@@ -355,8 +362,8 @@ func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr
 	return g.passed, nil
 }
 
-// checkStatic checks the interfaces of a node to which routers have static routes. One without a link is harmless if it is a
-// port of a bond or bridge, or if another one has the default route.
+// checkStatic checks the interfaces of a node that routers reach by static routes. An interface without a link is
+// harmless if it is a port of a bond or bridge, or if another of the interfaces has the default route.
 func (p *Prober) checkStatic(interfaces []string, gateways []hop) (passed time.Time, fault error) {
 	if slices.ContainsFunc(gateways, func(h hop) bool { return slices.Contains(interfaces, h.link.Attrs().Name) }) {
 		return p.probes.now, nil
@@ -369,13 +376,14 @@ func (p *Prober) checkStatic(interfaces []string, gateways []hop) (passed time.T
 	return p.probes.now, nil
 }
 
-// hasLink reads the carrier, because the kernel delays the operational state by up to a second.
+// hasLink reports whether l is up and has a carrier. It avoids the operational state, which the kernel delays by up to
+// a second.
 func hasLink(l netlink.Link) bool {
 	const up = unix.IFF_UP | unix.IFF_LOWER_UP
 	return l.Attrs().RawFlags&up == up
 }
 
-// prefixes returns the addresses of an interface with the lengths of their networks; none after an error.
+// prefixes returns an interface's addresses with their prefix lengths, or nil after an error.
 func (p *Prober) prefixes(link netlink.Link) (all []netip.Prefix) {
 	addresses, _ := p.kernel.AddrList(link, netlink.FAMILY_ALL)
 	for _, a := range addresses {
@@ -385,7 +393,7 @@ func (p *Prober) prefixes(link netlink.Link) (all []netip.Prefix) {
 	return all
 }
 
-// neighbours returns the neighbours on an interface that are in one of some states; none after an error.
+// neighbours returns the neighbours on an interface whose state is in the mask states, or nil after an error.
 func (p *Prober) neighbours(link netlink.Link, states int) (all []netip.Addr) {
 	list, _ := p.kernel.NeighList(link.Attrs().Index, netlink.FAMILY_ALL)
 	for _, n := range list {
@@ -397,6 +405,6 @@ func (p *Prober) neighbours(link netlink.Link, states int) (all []netip.Addr) {
 }
 
 func addressOf(ip net.IP) netip.Addr {
-	a, _ := netip.AddrFromSlice(ip) // it is invalid for nil
+	a, _ := netip.AddrFromSlice(ip) // a nil ip gives the zero Addr
 	return a.Unmap()
 }

@@ -16,21 +16,22 @@ import (
 // Times and bounds of probes.
 const (
 	silentAfter  = 1400 * time.Millisecond
-	silentProbes = 12                     // in a row without a reply, within silentAfter or more
-	lostAfter    = 400 * time.Millisecond // a probe without a reply is then repeated quickly
+	silentProbes = 12                     // consecutive unanswered probes, over at least silentAfter, that mean silence
+	lostAfter    = 400 * time.Millisecond // after this long without a reply, probes are repeated quickly
 
 	// An interface that receives this many unicast packets per second works, whatever happens to the probes.
 	workingRate = 100
 
-	// doubtFor is the time for which replies do not count as passed after doubtProbes in a row were needed. Another node may have
-	// lost more in the same pause, and must not get a confirmation before its next measurement.
+	// If a reply arrives only after doubtProbes consecutive probes, the check does not count as passed for doubtFor.
+	// Another node may have lost more probes in the same outage, and this node must not confirm its fault before it has
+	// measured again.
 	doubtFor, doubtProbes = time.Second, 3
 
-	slowAfter = 10 * time.Second // of silence, after which probes are sent every slowEvery, because they are broadcasts
+	slowAfter = 10 * time.Second // after this much silence, probe only every slowEvery, since probes are broadcasts
 	slowEvery = 2 * time.Second
 
-	maxHosts   = 8   // that a group probes at once
-	maxReplies = 256 // that are read per socket and measurement
+	maxHosts   = 8   // most hosts that a group probes at once
+	maxReplies = 256 // most replies read per socket and measurement
 )
 
 // Types of ICMPv6 messages (RFC 4861 section 4), and the size of an ARP message for IPv4 over Ethernet (RFC 826).
@@ -41,15 +42,15 @@ const (
 
 var broadcast = [6]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// probes sends ARP requests and neighbour solicitations. The replies wait in the sockets until the next measurement, so a
-// process that was not scheduled for a while misses none. It leaves the kernel's neighbour table alone, because a failed entry
-// there would stop the traffic.
+// probes sends ARP requests and neighbour solicitations. Replies queue in the sockets until the next measurement, so
+// none is missed if the process is not scheduled for a while. It does not use the kernel's neighbour table, because a
+// failed entry there would stop real traffic.
 type probes struct {
-	arp, icmp int // sockets; -1: not available
+	arp, icmp int // socket descriptors, or -1 if unavailable
 	groups    map[groupKey]*group
 
 	now     time.Time
-	replies map[probedHost][6]byte // since the last measurement, with the MAC addresses from ARP
+	replies map[probedHost][6]byte // hosts that replied since the last measurement, with their MAC address if by ARP
 }
 
 // probedHost is a neighbour.
@@ -58,25 +59,25 @@ type probedHost struct {
 	address netip.Addr
 }
 
-// groupKey is a gateway, or with an invalid address any host on a link.
+// groupKey identifies a group. It names a gateway or, if the address is zero, stands for any host on the link.
 type groupKey probedHost
 
-// group is a set of hosts of which one must reply.
+// group is a set of hosts of which at least one must reply.
 type group struct {
-	passed time.Time // when the last probe was sent that got a reply
+	passed time.Time // when the last answered probe was sent
 	silent bool
 
-	probeTarget netip.Addr // replied last; it alone gets the next probe
+	probeTarget netip.Addr // the host that replied last; only it gets the next probe
 	mac         [6]byte
-	hosts       []netip.Addr // got the last probes
+	hosts       []netip.Addr // the hosts to which the last probes went
 	own         []netip.Prefix
 
-	unanswered  int       // probes in a row
-	first, last time.Time // of these
-	resumed     time.Time // when a reply last ended a pause, see doubtFor
+	unanswered  int       // consecutive unanswered probes
+	first, last time.Time // when the first and the last of them were sent
+	resumed     time.Time // when a reply last ended an outage; see doubtFor
 	received    uint64    // unicast packets that the interface had received at countedAt
 	countedAt   time.Time
-	isBusy      bool      // it received them at workingRate or more
+	isBusy      bool      // the interface receives at least workingRate packets per second
 	used        time.Time // time of the last measurement with this group
 }
 
@@ -94,7 +95,7 @@ func openProbes() *probes {
 	})
 	p.icmp = openSocket(unix.AF_INET6, unix.SOCK_RAW, unix.IPPROTO_ICMPV6, func(fd int) error {
 		// ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at its interfaces.
-		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "") // it needs the same capability as the socket
+		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "") // needs only the capability that opened the socket
 		return errors.Join(netdev.PassICMPv6(fd, advertisement),
 			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)) // RFC 4861 section 7.1.1
 	})
@@ -148,7 +149,8 @@ func (p *probes) begin(now time.Time) {
 	}
 }
 
-// hostOn returns the key of a reply. Only link-local addresses need their link; that of other replies may be a lower device.
+// hostOn returns the key under which a reply is recorded. It keeps the link only for IPv6 link-local addresses, because
+// other replies may be reported on a lower device.
 func hostOn(link int, address netip.Addr) probedHost {
 	if address.Is4() || !address.IsLinkLocalUnicast() {
 		link = 0
@@ -156,8 +158,8 @@ func hostOn(link int, address netip.Addr) probedHost {
 	return probedHost{link, address}
 }
 
-// probe evaluates the last probes of a group, and sends the next ones. find returns its hosts, the preferred one first, and the
-// addresses of the link; it is called only if no host has replied. A group that cannot be probed passes.
+// probe evaluates a group's last probes, and sends the next ones. It calls find only if no host has replied. find
+// returns the candidate hosts, preferred one first, and the link's own addresses. A group that cannot be probed passes.
 func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]netip.Addr, []netip.Prefix)) *group {
 	key := groupKey{link.Attrs().Index, gateway}
 	if p.groups[key] == nil {
@@ -165,7 +167,7 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 	}
 	g := p.groups[key]
 	if g.used.Equal(p.now) {
-		return g // a router is also the default gateway
+		return g // already probed, as when a router is also the default gateway
 	}
 	g.used = p.now
 	if s := link.Attrs().Statistics; s != nil {
@@ -194,8 +196,8 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 	return g
 }
 
-// count updates isBusy from the counter of the interface. Some drivers refresh theirs only every 2 s, so an interface
-// whose counter stands still stays busy for that long.
+// count updates isBusy from the interface's packet counter. Some drivers refresh the counter only every 2 s, so an
+// unchanged counter leaves isBusy as it is for that long.
 func (g *group) count(received uint64, now time.Time) {
 	elapsed := now.Sub(g.countedAt)
 	if elapsed < lostAfter || received == g.received && elapsed < 2*time.Second {
@@ -205,7 +207,7 @@ func (g *group) count(received uint64, now time.Time) {
 	g.received, g.countedAt = received, now
 }
 
-// isOverdue returns UplinkStatus.repeat.
+// isOverdue returns the value for UplinkStatus.repeat.
 func (p *probes) isOverdue() bool {
 	for _, g := range p.groups {
 		if g.unanswered > 1 && g.unanswered <= silentProbes && p.now.Sub(g.first) >= lostAfter {
@@ -229,7 +231,8 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 			return true
 		}
 	}
-	// A full link drops some probes, but not all of them for long. And its traffic may come from the LAN alone.
+	// A saturated link drops some probes, so a busy interface is excused. The excuse ends after slowAfter, because
+	// saturation does not drop every probe for long, and the traffic may come only from the LAN.
 	isExcused := g.isBusy && now.Sub(g.first) < slowAfter
 	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter && !isExcused
 	return false
@@ -255,7 +258,8 @@ func (g *group) probeTargets() (all []netip.Addr) {
 	return all
 }
 
-// sourceFor returns the address of a link in the network of a neighbour, or else any of its IP version, or the zero value.
+// sourceFor returns the link's address that is in the neighbour's network. Failing that, it returns any address of the
+// same IP version, or the zero value.
 func sourceFor(neighbour netip.Addr, own []netip.Prefix) (source netip.Prefix) {
 	for _, n := range own {
 		if n.Contains(neighbour) {

@@ -38,8 +38,8 @@ func (sv *Supervisor) adopt(ctx context.Context) error {
 	return sv.adoptWorkers(ctx, all)
 }
 
-// adoptWorkers continues with these workers. Any of them may exit in the meantime: each has
-// the complete state, and without a remaining one there is nothing to adopt.
+// adoptWorkers takes over the given workers. Any of them may exit in the meantime. That is safe, because each holds the
+// complete state, and if none is left there is nothing to adopt.
 func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error {
 	reapStrays(all)
 	current := currentSet(all)
@@ -74,7 +74,7 @@ func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error
 	}
 	sv.recoverDatagrams(ctx, current)
 	sv.synchronize(ctx, current, u)
-	if sv.slots > sv.current.slots() { // an upgrade to a smaller set was interrupted
+	if sv.slots > sv.current.slots() { // an upgrade to a smaller worker set was interrupted
 		sv.run(func() { sv.runRemoveSlots(sv.current) })
 	}
 	return nil
@@ -89,9 +89,8 @@ func (sv *Supervisor) forgetSet() {
 	sv.killSet(set)
 }
 
-// reapStrays waits for child processes that are no workers to adopt. They belong to the
-// binary that ran in this process before. The caller must not have started any process
-// yet.
+// reapStrays reaps child processes other than the workers to adopt. They were started by the binary that ran in this
+// process before the exec. The caller must not have started any process yet.
 func reapStrays(all []foundWorker) {
 	tasks, _ := filepath.Glob("/proc/self/task/*/children")
 	for _, path := range tasks {
@@ -127,7 +126,7 @@ func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 				out = append(out, w)
 			case errors.Is(err, errGone):
 				removeSocket(path)
-			default: // it may serve, and a second worker beside it would conflict
+			default: // it may be serving, and a second worker beside it would conflict
 				errs = append(errs, fmt.Errorf("take over the worker at %s: %w", path, err))
 			}
 		})
@@ -139,20 +138,21 @@ func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 	return out, errors.Join(errs...)
 }
 
-// A worker may be starting or exiting, so the supervisor tries again for a while. A late
-// reply is no failure, because a busy machine delays it.
+// A worker may be starting or exiting, so the supervisor retries the connection for a while. A slow reply does not
+// count as a failure, because a busy machine delays it.
 const (
 	reachTries   = 30
 	reachTick    = 100 * time.Millisecond
 	reachTimeout = 10 * time.Second // shorter than the 30 s that an upgrade waits for a new supervisor
 )
 
-// errGone: the worker of a control socket has exited.
+// errGone means that the worker behind a control socket has exited.
 var errGone = errors.New("the worker has exited")
 
-// reach connects to a worker and opens its pidfd, or else kills it and returns errGone. No reply of
-// a worker prevents the start of a supervisor, and a socket that rejects connections does not prove
-// that its worker has exited. Only a worker of an unsupported version continues, with errForeign.
+// reach connects to a worker and opens its pidfd. If that fails, it kills the worker and returns errGone. It kills
+// because no worker's reply may prevent a supervisor from starting, and a refused connection does not prove that the
+// worker has exited. The exception is a worker of an unsupported version, which keeps running while reach returns
+// errForeign.
 func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, err error) {
 	bounded, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
@@ -201,13 +201,13 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 	for _, s := range h.Datagrams {
 		w.setDatagrams(s)
 	}
-	// Until adoption, it has a worker set of its own.
+	// Until it is adopted, the worker is in a worker set of its own.
 	w.set = assemble(h.Set, h.Processes, h.Threads, "lbd", nil)
 	return foundWorker{w, h}, nil
 }
 
-// killUnusable kills a worker that cannot be adopted, if it still runs. It holds listening sockets,
-// so their addresses could not be bound again.
+// killUnusable kills a worker that cannot be adopted, if it is still running. Otherwise its listening sockets would
+// prevent their addresses from being bound again.
 func (sv *Supervisor) killUnusable(path string, why error) error {
 	pid, err := kill(path)
 	if pid != 0 {
@@ -237,21 +237,21 @@ func KillAll(runDir string) (killed int, err error) {
 	return killed, errors.Join(errs...)
 }
 
-// kill kills the worker of a control socket, and returns its pid; 0: there was none.
+// kill kills the worker behind a control socket, and returns its pid, or 0 if there was none.
 func kill(path string) (pid int, err error) {
 	pid, isWorker, err := processOf(path)
 	if pid == 0 {
 		return 0, err
 	}
 	fd, err := unix.PidfdOpen(pid, 0)
-	if err == unix.ESRCH || err == unix.EINVAL || err == unix.ENOENT { // the last two: a thread has the pid now
+	if err == unix.ESRCH || err == unix.EINVAL || err == unix.ENOENT { // EINVAL and ENOENT mean that the pid now belongs to a thread
 		return 0, nil
 	}
 	if err != nil {
 		return 0, fmt.Errorf("watch pid %d: %w", pid, err)
 	}
 	defer unix.Close(fd)
-	if !isWorker() || exitsWithin(fd, 0) { // after the open, so that the pidfd belongs to the checked process
+	if !isWorker() || exitsWithin(fd, 0) { // checked after the open, so that the pidfd refers to the checked process
 		return 0, nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && err != unix.ESRCH {
@@ -263,9 +263,9 @@ func kill(path string) (pid int, err error) {
 	return pid, nil
 }
 
-// processOf returns the pid of the worker of a control socket, or 0, and a check that no later
-// process has this pid. A worker can close its socket and change its command line, so these count
-// only if the record lacks its start.
+// processOf returns the pid of the worker behind a control socket, or 0. isWorker checks that the pid has not been
+// reused by a later process. It prefers the start time in the worker's record. Only without that does it rely on the
+// socket and the command line, both of which a worker can tamper with.
 func processOf(path string) (pid int, isWorker func() bool, err error) {
 	r, err := recordOf(path)
 	if err != nil {
@@ -299,9 +299,8 @@ func exitsWithin(pidfd int, timeout time.Duration) bool {
 	}
 }
 
-// identify opens a pidfd of the process that serves the socket. The kernel provides the
-// pid. The worker replies once more after that, which proves that the pidfd does not belong
-// to a later process with the same pid.
+// identify opens a pidfd for the process that serves the socket, whose pid the kernel reports. It then pings the worker
+// once more. The reply proves that the pidfd does not refer to a later process with the same pid.
 func (sv *Supervisor) identify(ctx context.Context, w *worker, c *control.Conn, h control.HelloReply) error {
 	cred, err := control.PeerProcess(c.Unix)
 	if err != nil {
@@ -329,15 +328,15 @@ func (sv *Supervisor) identify(ctx context.Context, w *worker, c *control.Conn, 
 	return nil
 }
 
-// runsAs reports whether a pid still belongs to the user of a socket's peer. A socket can outlive
-// that process, and the supervisor must not signal a later process of another user.
+// runsAs reports whether the peer's pid still belongs to the peer's user. A socket can outlive its process, and the
+// supervisor must not signal another user's process that has reused the pid.
 func runsAs(peer *unix.Ucred) bool {
 	var st unix.Stat_t
-	return unix.Stat("/proc/"+strconv.Itoa(int(peer.Pid)), &st) != nil || st.Uid == peer.Uid // hidepid hides workers without root
+	return unix.Stat("/proc/"+strconv.Itoa(int(peer.Pid)), &st) != nil || st.Uid == peer.Uid // without root, hidepid may hide the worker
 }
 
-// currentSet returns the workers of the newest set that has accepted connections. The set
-// of an interrupted upgrade never did.
+// currentSet returns the workers of the newest worker set that has accepted connections. This excludes the new set of
+// an interrupted upgrade, which never accepted any.
 func currentSet(all []foundWorker) []foundWorker {
 	newest := -1
 	for _, w := range all {
@@ -350,8 +349,8 @@ func currentSet(all []foundWorker) []foundWorker {
 	})
 }
 
-// dropOthers ends all other workers: those that served drain, and the rest is killed. A
-// worker that already drains keeps its deadline, whatever the configuration says now.
+// dropOthers ends the workers that are not in current. Those that have served are drained, and the rest are killed. A
+// worker that is already draining keeps its deadline, whatever the configuration says now.
 func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 	var leaving []*worker
 	for _, w := range all {
@@ -365,7 +364,7 @@ func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 		}
 		sv.mu.Lock()
 		w.worker.phase = draining
-		if w.hello.Draining && w.worker.drain.End.IsZero() { // by a signal, or without a record
+		if w.hello.Draining && w.worker.drain.End.IsZero() { // a signal started the drain, or the record is missing
 			w.worker.drain.End = time.Now().Add(time.Duration(w.hello.Drain) * time.Millisecond)
 		}
 		sv.mu.Unlock()
@@ -379,8 +378,8 @@ func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 	}
 }
 
-// listDraining lists workers that drain, until they exit. Some may have exited since the supervisor
-// found them; handleExit has no effect on the list for these.
+// listDraining adds workers to sv.draining, where they stay until they exit. It skips those that have already exited,
+// because handleExit would never remove them.
 func (sv *Supervisor) listDraining(leaving []*worker) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

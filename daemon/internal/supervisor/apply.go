@@ -21,9 +21,9 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Apply switches every worker to the update, or none. It binds the sockets, lets every
-// worker build the configuration, calls Persist, and then lets every worker switch. The
-// first Apply starts the workers. An error leaves the running configuration unchanged.
+// Apply switches all workers to the update, or none of them. It binds the sockets, has every worker build the
+// configuration, calls Persist, and then has every worker switch. The first Apply starts the workers. An error leaves
+// the running configuration unchanged.
 func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 	if err := sv.beginChange(ctx); err != nil {
 		return err
@@ -61,12 +61,11 @@ func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
 	return err
 }
 
-// adjust applies the settings for workers that start from now on. undo restores the
-// previous ones.
+// adjust applies the settings that affect workers started from now on. undo restores the previous settings.
 func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
 	access := c.Log.Access
 	if c.Log.Syslog.Network != "" {
-		access = os.DevNull // each worker connects to the server, also while no supervisor runs
+		access = os.DevNull // each worker connects to syslog itself, so logging works without a supervisor
 	}
 	restore, err := sv.openAccess(access)
 	if err != nil {
@@ -86,7 +85,7 @@ func (sv *Supervisor) adjust(c *config.Config) (undo func(), err error) {
 
 // applyFirst starts the first worker set.
 func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
-	_ = os.Remove(sv.drainsPath()) // from an earlier set with this number
+	_ = os.Remove(sv.drainsPath()) // left by an earlier worker set with the same number
 	sv.mu.Lock()
 	if sv.state.version == 0 {
 		sv.state.set(u.State)
@@ -142,7 +141,7 @@ func (sv *Supervisor) BuildTime() time.Duration {
 	return sv.update.buildTime()
 }
 
-// applyNext gives running workers another configuration.
+// applyNext switches the running workers to a new configuration.
 func (sv *Supervisor) applyNext(ctx context.Context, u Update) error {
 	sv.mu.Lock()
 	set, slots := sv.current, sv.slots
@@ -214,7 +213,7 @@ func (sv *Supervisor) open(listeners []*config.Listener, slots int) ([]*listen.G
 	return opened, nil
 }
 
-// setCongestionControl follows the check of open, so an error is unlikely.
+// setCongestionControl only logs an error, because open has already checked the algorithm.
 func (sv *Supervisor) setCongestionControl(g *listen.Group, l *config.Listener) {
 	if err := g.SetCongestionControl(l.CongestionControl); err != nil {
 		sv.options.Log.Warn("set the congestion control", "listener", l.Name, "err", err)
@@ -227,8 +226,8 @@ func closeGroups(groups []*listen.Group) {
 	}
 }
 
-// prepareAll lets every worker build u. If a worker exits in the meantime, u is not
-// necessarily the cause, so the remaining workers try once more.
+// prepareAll has every worker build u. If a worker exits in the meantime, u is not necessarily the cause, so the
+// remaining workers try once more.
 func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
 	for again := false; ; again = true {
 		workers := slices.DeleteFunc(sv.workers(set), broken)
@@ -256,8 +255,8 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 	}
 }
 
-// killDissenters kills the adopted workers that reject the first configuration of this supervisor
-// although another one has built it, and reports whether it did. Otherwise lbd could not start.
+// killDissenters handles adopted workers that reject this supervisor's first configuration although another worker has
+// built it. It kills them, because lbd could not start otherwise, and reports whether it did.
 func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
 	sv.mu.Lock()
 	first := sv.update == sv.adopted
@@ -277,7 +276,7 @@ func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
 // broken reports whether a worker has exited or is about to be replaced.
 func broken(w *worker) bool { return w.conn.Failure() != nil }
 
-// prepare lets one worker build the update, and reports the result.
+// prepare has one worker build the update, and passes the result to u.Built.
 func (sv *Supervisor) prepare(ctx context.Context, w *worker, u Update) error {
 	began := time.Now()
 	err := sv.prepareConfig(ctx, w.conn, &u)
@@ -287,8 +286,8 @@ func (sv *Supervisor) prepare(ctx context.Context, w *worker, u Update) error {
 	return err
 }
 
-// restartSet starts the workers of a set without any running one. The current configuration
-// may be the cause, and only a worker can test the new one.
+// restartSet starts a worker with u when the set has no running worker left. The current configuration may be why they
+// died, and only a worker can test the new one.
 func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
 	sv.mu.Lock()
 	groups := append(slices.Clone(sv.groups), opened...)
@@ -312,7 +311,7 @@ func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*
 	return err
 }
 
-// each calls do for all workers at once, and returns the most informative error.
+// each calls do for all workers concurrently, and returns the most informative error.
 func each(workers []*worker, do func(*worker) error) error {
 	var all sync.WaitGroup
 	errs := make([]error, len(workers))
@@ -323,8 +322,7 @@ func each(workers []*worker, do func(*worker) error) error {
 	return firstOf(errs)
 }
 
-// persist executes the last steps that can fail: it starts to listen on new sockets, and
-// calls Update.Persist.
+// persist performs the last steps that can fail. It starts listening on the new sockets, and calls Update.Persist.
 func (sv *Supervisor) persist(opened []*listen.Group, u Update) error {
 	for _, g := range opened {
 		if err := g.Listen(0); err != nil {
@@ -337,7 +335,7 @@ func (sv *Supervisor) persist(opened []*listen.Group, u Update) error {
 	return nil
 }
 
-// abort lets the workers discard what they built.
+// abort tells the workers to discard what they have built, and closes the new sockets.
 func (sv *Supervisor) abort(set *workerSet, opened []*listen.Group) {
 	names, _ := sockets(opened)
 	_ = each(sv.workers(set), func(w *worker) error {
@@ -350,8 +348,7 @@ func (sv *Supervisor) abort(set *workerSet, opened []*listen.Group) {
 	closeGroups(opened)
 }
 
-// commitAll switches all workers. It cannot be undone, so a worker that fails tries again,
-// or is replaced.
+// commitAll switches all workers to u. This cannot be undone, so a worker that fails to switch is retried or replaced.
 func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.Group) {
 	sv.recordConfig(&u)
 	sv.mu.Lock()
@@ -359,7 +356,7 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	closed := sv.setUpdate(&u, opened)
 	sv.mu.Unlock()
 
-	if u.BeforeAccept != nil { // a worker gets slots only after the repeated commit below, which also handles errors
+	if u.BeforeAccept != nil { // commit early; slots follow the second commit below, which also handles errors
 		_ = each(sv.workers(set), func(w *worker) error { return commitConfig(sv.ctx, w.conn, u.Generation) })
 		u.BeforeAccept()
 	}
@@ -377,7 +374,7 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	wake(sv.changed)
 }
 
-// setUpdate makes u the running configuration, and returns the groups that it does not use. The caller holds mu.
+// setUpdate makes u the running configuration, and returns the socket groups that u does not use. The caller holds mu.
 func (sv *Supervisor) setUpdate(u *Update, opened []*listen.Group) (unused []*listen.Group) {
 	sv.groups = append(sv.groups, opened...)
 	sv.update = u
@@ -402,8 +399,7 @@ func (sv *Supervisor) committed(w *worker, generation uint64) {
 	}
 }
 
-// takeUnused removes the groups without a listener from the list, and returns them. The
-// caller holds mu.
+// takeUnused removes the socket groups that no listener uses from sv.groups, and returns them. The caller holds mu.
 func (sv *Supervisor) takeUnused(c *config.Config) []*listen.Group {
 	used := map[netip.AddrPort]bool{}
 	for _, b := range binds(c) {
@@ -420,8 +416,8 @@ func (sv *Supervisor) takeUnused(c *config.Config) []*listen.Group {
 	return closed
 }
 
-// closeUnused closes sockets in all processes. The kernel keeps a socket until its last
-// duplicate is closed.
+// closeUnused closes the sockets in every process, because the kernel keeps a socket open until its last duplicate is
+// closed.
 func (sv *Supervisor) closeUnused(closed []*listen.Group) {
 	names, _ := sockets(closed)
 	if len(names) == 0 {
@@ -451,7 +447,7 @@ func (sv *Supervisor) connected() []*worker {
 	return out
 }
 
-// Unapplied returns the keys of a configuration that need another worker set than the running one.
+// Unapplied returns the keys in c that can take effect only with a new worker set.
 func (sv *Supervisor) Unapplied(c *config.Config) (keys []string) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -471,7 +467,7 @@ func (sv *Supervisor) Unapplied(c *config.Config) (keys []string) {
 	return keys
 }
 
-// binds returns the addresses of a configuration, each once.
+// binds returns the listeners' addresses, without duplicates.
 func binds(c *config.Config) []netip.AddrPort {
 	var out []netip.AddrPort
 	seen := map[netip.AddrPort]bool{}
@@ -484,8 +480,8 @@ func binds(c *config.Config) []netip.AddrPort {
 	return out
 }
 
-// pack encodes the update for control messages, and computes its digest. It shares unchanged files with last, which
-// may be nil.
+// pack encodes the update for control messages, and computes its digest. If the files are unchanged, it reuses their
+// encoding from last, which may be nil.
 func (u *Update) pack(last *Update) error {
 	u.packed = control.PackedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
 	if last != nil && maps.EqualFunc(last.Files, u.Files, bytes.Equal) {

@@ -10,7 +10,7 @@ import (
 // readiness describes the event loops of one worker.
 type readiness struct {
 	ready bool   // configured and responsive
-	stuck []bool // by thread: its event loop does not run; nil: all run
+	stuck []bool // for each thread, whether its event loop has stopped; nil if none has
 }
 
 func (p readiness) serves(thread int) bool {
@@ -19,15 +19,16 @@ func (p readiness) serves(thread int) bool {
 
 // assignment is the result of assign.
 type assignment struct {
-	byWorker [][]control.SlotThread // by worker of the set: the slots that it accepts on
-	live     []bool                 // by slot: whether it takes new connections
+	byWorker [][]control.SlotThread // for each worker in the set, the slots on which it accepts
+	live     []bool                 // for each slot, whether it takes new connections
 }
 
-// assign gives every slot a thread that accepts on it. Slot i belongs to thread i%threads
-// of worker i/threads. If that thread does not serve, or the set is too small to have it,
-// the threads with the fewest extra slots take over. Such a slot is not live: its queue is
-// served, but new connections go to others. If no thread serves at all, every slot stays
-// with its own thread and live, for the first one that recovers.
+// assign gives every slot a thread that accepts on it. Slot i belongs to thread i%threads of worker i/threads. For
+// example, with 4 threads per worker, slot 6 belongs to thread 2 of worker 1.
+//
+// If that thread is not serving, or the set is too small to have it, the thread with the fewest extra slots takes over.
+// Such a slot is not live: its queue is still served, but new connections go elsewhere. If no thread is serving at all,
+// every slot stays live and with its own thread, ready for the first thread that recovers.
 func assign(slots, threads int, set []readiness) assignment {
 	d := assignment{make([][]control.SlotThread, len(set)), make([]bool, slots)}
 	load := servingThreads(threads, set)
@@ -57,7 +58,7 @@ type threadLoad struct{ worker, thread, adopted int }
 
 func servingThreads(threads int, set []readiness) []*threadLoad {
 	var out []*threadLoad
-	for t := range threads { // one thread of every worker before the second of any
+	for t := range threads { // use one thread of every worker before the second thread of any
 		for w, p := range set {
 			if p.serves(t) {
 				out = append(out, &threadLoad{worker: w, thread: t})

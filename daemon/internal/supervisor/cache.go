@@ -21,7 +21,8 @@ import (
 // inherits the descriptor. The next supervisor requests the descriptor from a running worker, so
 // the stored responses survive restarts and upgrades.
 
-// setCache gives a new set the memory of the previous one, or a new one if that does not fit.
+// setCache gives a new worker set the previous set's cache memory, or new memory if that does not fit the
+// configuration.
 func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 	if c != nil {
 		set.disks = sv.openDisks(c)
@@ -36,13 +37,13 @@ func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 		if err != nil {
 			return err
 		}
-		sv.cache = memory // the garbage collector closes the previous one, which old workers may use
+		sv.cache = memory // the garbage collector closes the old descriptor; old workers have their own
 	}
 	set.cache = sv.cache
 	return nil
 }
 
-// openDisks opens the disks of the cache. The status shows those that can't be used.
+// openDisks opens the cache's disks, and adds a status note about those that cannot be used.
 func (sv *Supervisor) openDisks(c *config.Config) []proxy.CacheDisk {
 	disks, failed := proxy.CacheDisks(c)
 	var lines []string
@@ -63,14 +64,15 @@ func (sv *Supervisor) openDisks(c *config.Config) []proxy.CacheDisk {
 	return disks
 }
 
-// EmptyCache gives the next worker set a new memory, because its program uses another layout.
+// EmptyCache makes the next worker set start with new cache memory. Call it if that set's binary uses a different
+// memory layout.
 func (sv *Supervisor) EmptyCache() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sv.cache = nil
 }
 
-// noteFailingDisks adds the disks that workers do not use to the status.
+// noteFailingDisks adds a status note about slow or failing disks that the workers have stopped using.
 func (sv *Supervisor) noteFailingDisks(samples []stats.Sample) {
 	var disks []string
 	for _, s := range samples {
@@ -85,8 +87,8 @@ func (sv *Supervisor) noteFailingDisks(samples []stats.Sample) {
 	sv.note("failing disks", line)
 }
 
-// disksFile lists the disks that the workers use. A disk that is not in the list of the previous
-// workers has missed purges, so it begins empty.
+// disksFile lists the disks that the workers use. A disk that the previous workers did not use has missed purges, so it
+// is emptied first.
 const disksFile = "cache-disks"
 
 // listedDisks returns the paths in disksFile.
@@ -94,20 +96,21 @@ func (sv *Supervisor) listedDisks() (paths []string) {
 	if sv.options.DataDir == "" {
 		return nil
 	}
-	text, _ := os.ReadFile(filepath.Join(sv.options.DataDir, disksFile)) // no list: no disks
+	text, _ := os.ReadFile(filepath.Join(sv.options.DataDir, disksFile)) // a missing file means no disks
 	for line := range strings.Lines(string(text)) {
 		paths = append(paths, strings.TrimSuffix(line, "\n"))
 	}
 	return paths
 }
 
-// emptyUnusedDisks returns the disks that the workers may use, also with an error.
+// emptyUnusedDisks empties the disks that may have missed a purge. It returns the disks that the workers may use, even
+// if it also returns an error.
 func (sv *Supervisor) emptyUnusedDisks(disks []proxy.CacheDisk) (usable []proxy.CacheDisk, failed error) {
 	if sv.options.DataDir == "" {
 		return disks, nil
 	}
 	file, unrecorded := filepath.Join(sv.options.DataDir, disksFile), filepath.Join(sv.options.DataDir, unrecordedFile)
-	before, _ := os.ReadFile(file) // without a list, all begin empty
+	before, _ := os.ReadFile(file) // without the list, all disks are emptied
 	_, err := os.Stat(unrecorded)
 	now, missedPurge := "", err == nil
 	for _, d := range disks {
@@ -128,7 +131,7 @@ func (sv *Supervisor) emptyUnusedDisks(disks []proxy.CacheDisk) (usable []proxy.
 	return usable, errors.Join(failed, sv.notePurge(true))
 }
 
-// writeSynced returns when the device has the text.
+// writeSynced writes a file and flushes it to the device.
 func writeSynced(file, text string) error {
 	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -138,11 +141,11 @@ func writeSynced(file, text string) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// purgeTimeout is longer than the time that the store waits for readers and for a disk.
+// purgeTimeout is longer than the time for which the cache storage waits for readers and for a disk.
 const purgeTimeout = 10 * time.Second
 
-// PurgeCache removes stored responses. The workers share the cache, so one that responds is
-// enough. Draining workers may have an earlier memory, so all of them get the request.
+// PurgeCache removes stored responses. The workers share the cache, so a reply from one is enough. All of them still
+// get the request, because draining workers may use an older cache memory.
 func (sv *Supervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
@@ -165,7 +168,7 @@ func (sv *Supervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	return fmt.Errorf("purge the cache: %w", err)
 }
 
-// unrecordedFile exists if no disk has recorded the last purge. The disks begin empty then.
+// unrecordedFile exists if no disk has recorded the last purge. The disks are then emptied before they are used again.
 const unrecordedFile = "cache-disks-unrecorded"
 
 // notePurge creates or removes unrecordedFile. A disk that records a purge also records all earlier ones.
@@ -175,7 +178,7 @@ func (sv *Supervisor) notePurge(recorded bool) error {
 	}
 	file := filepath.Join(sv.options.DataDir, unrecordedFile)
 	if recorded {
-		_ = os.Remove(file) // if it stays, the disks only lose their responses
+		_ = os.Remove(file) // if it stays, the only cost is that the disks are emptied
 		return nil
 	}
 	if err := writeSynced(file, ""); err != nil {
@@ -184,9 +187,8 @@ func (sv *Supervisor) notePurge(recorded bool) error {
 	return nil
 }
 
-// ExplainCache returns what a request would get from the cache. The workers share the cache, so
-// the first one that responds is enough. Draining workers may have an earlier configuration, and
-// come last.
+// ExplainCache returns what a request would get from the cache. The workers share the cache, so the first reply is
+// enough. Draining workers are asked last, because they may run an older configuration.
 func (sv *Supervisor) ExplainCache(ctx context.Context, q api.CacheQuery) (e api.CacheExplanation, err error) {
 	err = errors.New("no worker is running")
 	for _, w := range sv.connected() {

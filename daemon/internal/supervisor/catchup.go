@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// startCatchUp handles a worker that failed to execute a change, because it is late or out
-// of descriptors. A serving worker keeps its connections and tries again. A worker that
-// does not serve yet is killed and restarted.
+// startCatchUp handles a worker that failed to apply a change, because it was too slow or ran out of descriptors. A
+// serving worker keeps its connections, and the change is retried. A worker that is not serving yet is killed and
+// restarted.
 func (sv *Supervisor) startCatchUp(w *worker, err error) {
 	sv.mu.Lock()
 	serves := w.phase != starting
@@ -22,8 +22,8 @@ func (sv *Supervisor) startCatchUp(w *worker, err error) {
 	sv.run(func() { sv.runCatchUp(w) })
 }
 
-// runCatchUp repeats the change until the worker has it. If that fails, the worker drains
-// and is replaced.
+// runCatchUp retries the change until the worker has applied it. If that keeps failing, the worker is drained and
+// replaced.
 func (sv *Supervisor) runCatchUp(w *worker) {
 	for end := time.Now().Add(stuckTimeout); time.Now().Before(end); {
 		select {
@@ -34,7 +34,7 @@ func (sv *Supervisor) runCatchUp(w *worker) {
 			return
 		}
 		if sv.isUnresponsive(w) {
-			continue // the pings detect its recovery or kill it
+			continue // the watchdog's pings will either see it recover or kill it
 		}
 		err := sv.catchUp(w)
 		if err == nil {
@@ -53,10 +53,10 @@ func (sv *Supervisor) isUnresponsive(w *worker) bool {
 	return w.unresponsive
 }
 
-// catchUp makes one attempt, if the worker still serves.
+// catchUp makes one attempt to send the running configuration, if the worker is still serving.
 func (sv *Supervisor) catchUp(w *worker) error {
 	if sv.beginChange(sv.ctx) != nil {
-		return nil // the supervisor ends
+		return nil // the supervisor is stopping
 	}
 	defer sv.endChange()
 	sv.mu.Lock()

@@ -17,7 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// openStartLog opens the start log of an adopted worker; nil: not available.
+// openStartLog opens an adopted worker's start log, or returns nil if it is unavailable.
 func (w *worker) openStartLog(ctx context.Context, fd int) *os.File {
 	f := w.openFile(ctx, fd, os.O_RDONLY, memoryName("lbd-worker-start"))
 	if f == nil {
@@ -30,7 +30,7 @@ func (w *worker) openStartLog(ctx context.Context, fd int) *os.File {
 	return f
 }
 
-// openFlightRecorder maps the flight recorder of a worker; nil: not available.
+// openFlightRecorder maps a worker's flight recorder into memory, or returns nil if it is unavailable.
 func (w *worker) openFlightRecorder(ctx context.Context, fd, threads int) []byte {
 	f := w.openFile(ctx, fd, os.O_RDONLY, memoryName("lbd-worker-flight"))
 	if f == nil {
@@ -56,8 +56,7 @@ func (w *worker) closeFlight() {
 	}
 }
 
-// crashOutput returns what the runtime wrote about a crash; "": nothing. Call it after the
-// process has ended.
+// crashOutput returns what the Go runtime wrote about a crash, or "". Call it after the process has exited.
 func (w *worker) crashOutput() string {
 	first := -1
 	for _, begin := range []string{"panic: ", "fatal error: ", "SIGABRT: ", "SIGQUIT: ", "SIGSEGV: ", "SIGBUS: ", "unexpected fault address "} {
@@ -71,7 +70,7 @@ func (w *worker) crashOutput() string {
 	return w.startOutput[first:]
 }
 
-// Bounds for crash reports in the run directory. The newest ones stay.
+// Crash reports are kept in the run directory. Only the newest keptCrashes stay.
 const (
 	crashFiles  = "crash-*.json"
 	keptCrashes = 16
@@ -114,8 +113,7 @@ func (sv *Supervisor) crashReports() []string {
 	return all
 }
 
-// Crashes returns the last workers that exited unexpectedly, newest first, including those
-// of earlier supervisors.
+// Crashes returns the reports of recent worker crashes, newest first, including those under earlier supervisors.
 func (sv *Supervisor) Crashes() []stats.Crash {
 	var out []stats.Crash
 	for _, path := range sv.crashReports() {

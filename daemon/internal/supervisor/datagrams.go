@@ -19,28 +19,27 @@ import (
 	"github.com/cirque-lb/lb/internal/quicid"
 )
 
-// HTTP/3 needs UDP sockets. Each thread of each worker has its own one per address, and reads it
-// until the last of its connections has ended, also after an upgrade. The supervisor opens these
-// sockets and keeps no copy: if a worker crashes, they close, and the packets of its connections
-// reach other threads, which can tell the clients that the connections are gone.
+// HTTP/3 needs UDP sockets. Each worker thread has its own socket per address, and reads it until its last connection
+// has ended, even after an upgrade. The supervisor opens these sockets but keeps no copy. If a worker crashes, its
+// sockets therefore close and its packets reach other threads, which can tell the clients that their connections are
+// gone.
 
-// datagramBind is an address for HTTP/3. Only the goroutine of runAssign uses it.
+// datagramBind is an address on which HTTP/3 is served. Only the runAssign goroutine uses it.
 type datagramBind struct {
 	name     netip.AddrPort   // as configured
 	actual   netip.AddrPort   // with the assigned port if the configured one is 0
-	steering *reuseport.Group // nil: the workers forward packets to each other
-	live     []uint16         // sockets that accept new connections
+	steering *reuseport.Group // if nil, the workers forward packets to each other
+	live     []uint16         // numbers of the sockets that accept new connections
 }
 
-// checkDatagrams reports whether another program uses the UDP port of a new HTTP/3 listener. The
-// caller holds mu.
+// checkDatagrams returns an error if another program uses the UDP port of a new HTTP/3 listener. The caller holds mu.
 func (sv *Supervisor) checkDatagrams(l *config.Listener) error {
 	if !l.HTTP3 || sv.usesDatagrams(l.Bind) {
 		return nil
 	}
 	fd, err := listen.BindSocket(listen.Endpoint{Bind: l.Bind, Datagrams: true}, false)
 	if errors.Is(err, unix.EAFNOSUPPORT) {
-		return nil // as OpenGroup; assignDatagrams uses IPv4
+		return nil // no IPv6, so assignDatagrams falls back on IPv4, as for TCP
 	}
 	if err != nil {
 		return listen.ExplainBind(listen.Endpoint{Bind: l.Bind, Datagrams: true}, err)
@@ -61,7 +60,7 @@ func (sv *Supervisor) usesDatagrams(name netip.AddrPort) bool {
 	return false
 }
 
-// datagramRetry is the pause after an error of assignDatagrams.
+// datagramRetry is the retry delay after assignDatagrams fails.
 const datagramRetry = time.Second
 
 // assignDatagrams gives every worker its UDP sockets, then directs new connections to the threads
@@ -81,7 +80,7 @@ func (sv *Supervisor) assignDatagrams() {
 		}
 	}
 	sv.mu.Unlock()
-	if len(want) > 0 && secret == nil { // SetState follows
+	if len(want) > 0 && secret == nil { // wait for SetState to deliver the secret
 		return
 	}
 	var errs []error
@@ -94,8 +93,8 @@ func (sv *Supervisor) assignDatagrams() {
 	sv.noteDatagrams(errors.Join(errs...))
 }
 
-// serveDatagrams gives the workers sockets for one listener, as far as they have none. It
-// replaces sockets with an earlier secret, because the fast path cannot read their IDs.
+// serveDatagrams opens a listener's sockets for the workers that lack them. It also replaces sockets that use an older
+// secret, because the fast path cannot decode their connection IDs.
 func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids proxy.ConnectionIDs) error {
 	b := sv.datagramBind(l.Bind)
 	var errs []error
@@ -142,8 +141,8 @@ func (sv *Supervisor) datagramBind(name netip.AddrPort) *datagramBind {
 	return sv.datagrams[at]
 }
 
-// newDatagramBind loads the program that steers packets to the sockets of an address. descriptors
-// are those of an earlier supervisor.
+// newDatagramBind loads the BPF program that steers packets to an address's sockets. descriptors, if not nil, come from
+// an earlier supervisor's steering program.
 func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors []int) *datagramBind {
 	b := &datagramBind{name: name, actual: actual}
 	var err error
@@ -160,7 +159,7 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 	return b
 }
 
-// openDatagrams opens the sockets of one worker for an address. They replace those that it has.
+// openDatagrams opens one worker's sockets for an address, replacing any that it already has.
 func (sv *Supervisor) openDatagrams(w *worker, b *datagramBind, listener string, ids proxy.ConnectionIDs) error {
 	r := control.DatagramRequest{DatagramSockets: control.DatagramSockets{Bind: b.name, Listener: listener, Node: ids.Node}, Secret: ids.Secret}
 	var fds []int
@@ -195,11 +194,11 @@ func (w *worker) setDatagrams(s control.DatagramSockets) {
 	w.datagrams[s.Bind] = s
 }
 
-// openSocket adds a socket, which gets no new connections yet.
+// openSocket adds a socket to the group. It gets no new connections until it is made live.
 func (b *datagramBind) openSocket() (fd int, number uint16, err error) {
 	fd, err = listen.BindSocket(listen.Endpoint{Bind: b.actual, Datagrams: true}, true)
 	if errors.Is(err, unix.EAFNOSUPPORT) && b.actual.Addr() == netip.IPv6Unspecified() {
-		b.actual = netip.AddrPortFrom(netip.IPv4Unspecified(), b.actual.Port()) // as OpenGroup
+		b.actual = netip.AddrPortFrom(netip.IPv4Unspecified(), b.actual.Port()) // no IPv6, so fall back on IPv4, as for TCP
 		fd, err = listen.BindSocket(listen.Endpoint{Bind: b.actual, Datagrams: true}, true)
 	}
 	if err != nil {
@@ -215,8 +214,7 @@ func (b *datagramBind) openSocket() (fd int, number uint16, err error) {
 	return fd, number, nil
 }
 
-// setLiveDatagrams directs new connections to the threads that serve. If there are none, the
-// last ones stay in the list.
+// setLiveDatagrams directs new connections to the serving threads. If no thread is serving, it keeps the previous list.
 func (sv *Supervisor) setLiveDatagrams(b *datagramBind) error {
 	var live []uint16
 	sv.mu.Lock()
@@ -242,7 +240,7 @@ func (sv *Supervisor) setLiveDatagrams(b *datagramBind) error {
 	return nil
 }
 
-// closeDatagrams lets a worker close its sockets for the addresses that have no HTTP/3 any more.
+// closeDatagrams tells a worker to close its sockets for addresses that no longer serve HTTP/3.
 func (sv *Supervisor) closeDatagrams(w *worker, want []*config.Listener) error {
 	var errs []error
 	for name, s := range w.datagrams {
@@ -255,15 +253,14 @@ func (sv *Supervisor) closeDatagrams(w *worker, want []*config.Listener) error {
 			continue
 		}
 		sv.mu.Lock()
-		s.Listener, s.Numbers = "", nil // it may still read them
+		s.Listener, s.Numbers = "", nil // keep the entry, since the worker may still read the sockets
 		w.setDatagrams(s)
 		sv.mu.Unlock()
 	}
 	return errors.Join(errs...)
 }
 
-// recoverDatagrams continues the steering of an earlier supervisor, whose descriptors the workers
-// have.
+// recoverDatagrams takes over an earlier supervisor's steering programs, using the descriptors that the workers hold.
 func (sv *Supervisor) recoverDatagrams(ctx context.Context, current []foundWorker) {
 	for _, w := range current {
 		for _, s := range w.hello.Datagrams {

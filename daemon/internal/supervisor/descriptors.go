@@ -11,10 +11,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// The binary of a set and its shared memories may have no path, so only workers keep them across
-// supervisors. The supervisor identifies each descriptor of a worker before it opens the file.
+// A worker set's binary and shared memory may have no path, so after a supervisor restart they can be recovered only
+// from the workers' descriptors. The supervisor verifies what each descriptor refers to before it opens the file.
 
-// recoverFiles gives an adopted set its binary, memories and disks. Every worker has all of them.
+// recoverFiles recovers an adopted set's binary, shared memory and cache disks. Any one worker can supply all of them.
 func recoverFiles(ctx context.Context, set *workerSet, current []foundWorker) (err error) {
 	for _, found := range current {
 		w, h, r := found.worker, found.hello, found.worker.record
@@ -37,7 +37,7 @@ func recoverFiles(ctx context.Context, set *workerSet, current []foundWorker) (e
 	return err
 }
 
-// openDisks opens the recorded disks of a worker.
+// openDisks opens the cache disks listed in the worker's record.
 func (w *worker) openDisks(ctx context.Context) (disks []proxy.CacheDisk) {
 	for i, d := range w.record.Disks {
 		if f := w.openFile(ctx, control.FDDisks+i, os.O_RDWR, d.File.identifies); f != nil {
@@ -47,8 +47,8 @@ func (w *worker) openDisks(ctx context.Context) (disks []proxy.CacheDisk) {
 	return disks
 }
 
-// isMemory returns the check for a memory that a supervisor created. Without a record, the owner
-// and the name identify it.
+// isMemory returns a check that a file is shared memory created by a supervisor. It compares the recorded ID or,
+// without a record, the owner and the name.
 func (r workerRecord) isMemory(id fileID, name string) func(*os.File) bool {
 	if r.PID != 0 {
 		return id.identifies
@@ -56,7 +56,7 @@ func (r workerRecord) isMemory(id fileID, name string) func(*os.File) bool {
 	return func(f *os.File) bool { return int(idOf(f).Owner) == os.Geteuid() && memoryName(name)(f) }
 }
 
-// memoryName returns the check for a file that memfd_create(2) created with this name.
+// memoryName returns a check that a file was created by memfd_create(2) with this name.
 func memoryName(name string) func(*os.File) bool {
 	return func(f *os.File) bool {
 		link, _ := os.Readlink(ownPath(f))
@@ -64,8 +64,8 @@ func memoryName(name string) func(*os.File) bool {
 	}
 }
 
-// openFile opens the file behind a descriptor of the worker, if the check accepts it; nil: not
-// available.
+// openFile reopens the file behind one of the worker's descriptors. It returns nil if the file is unavailable or accept
+// rejects it.
 func (w *worker) openFile(ctx context.Context, fd, flag int, accept func(*os.File) bool) *os.File {
 	offered := w.requestDescriptor(ctx, fd)
 	if offered == nil {
@@ -75,11 +75,11 @@ func (w *worker) openFile(ctx context.Context, fd, flag int, accept func(*os.Fil
 	if info, err := offered.Stat(); err != nil || !info.Mode().IsRegular() || !accept(offered) {
 		return nil
 	}
-	f, _ := os.OpenFile(ownPath(offered), flag, 0) // the worker chose the flags of its descriptor
+	f, _ := os.OpenFile(ownPath(offered), flag, 0) // reopen, since the worker chose its own descriptor's flags
 	return f
 }
 
-// requestDescriptor returns a duplicate of a worker's descriptor; nil: not available.
+// requestDescriptor returns a duplicate of one of the worker's descriptors, or nil if it is unavailable.
 func (w *worker) requestDescriptor(ctx context.Context, fd int) *os.File {
 	if fd <= 0 {
 		return nil
@@ -94,13 +94,13 @@ func (w *worker) requestDescriptor(ctx context.Context, fd int) *os.File {
 
 func ownPath(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(int(f.Fd())) }
 
-// fileID identifies a file, also after its removal. A later file may get the same inode, so the ID
-// includes the owner and the creation time. The zero value identifies no file.
+// fileID identifies a file, even after it is unlinked. A later file may reuse the inode, so the ID includes the owner
+// and the creation time. The zero value identifies no file.
 type fileID struct {
 	Device  uint64 `json:"device"`
 	Inode   uint64 `json:"inode"`
 	Owner   uint32 `json:"owner"`
-	Created int64  `json:"created"` // Unix time, ns; 0: the file system does not store it
+	Created int64  `json:"created"` // Unix time in ns; 0 if the file system does not store it
 }
 
 func (id fileID) identifies(f *os.File) bool { return id != fileID{} && id == idOf(f) }

@@ -15,10 +15,9 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// A worker that an operator drains passes its slots and, where possible, its live
-// connections to the other workers, finishes the rest and exits. Its position stays empty
-// until the operator ends the drain or an upgrade replaces the set. A restart of the
-// supervisor keeps the drain.
+// When an operator drains a worker, it passes its slots and, where possible, its live connections to the other workers.
+// It then finishes the remaining connections and exits. Its position stays empty until the operator ends the drain or
+// an upgrade replaces the worker set. The drain survives a supervisor restart.
 
 // Errors of DrainWorker.
 var (
@@ -26,10 +25,10 @@ var (
 	ErrLastWorker = errors.New("no other worker is serving")
 )
 
-// drainFile is the content of the file with the drained positions.
+// drainFile is the content of the file that lists the drained positions.
 type drainFile struct {
 	Set    int               `json:"set"`
-	Places map[int]time.Time `json:"places"` // start of the drain
+	Places map[int]time.Time `json:"places"` // maps each drained position to when its drain began
 }
 
 // DrainWorker starts or ends the drain of a worker of the current set. It returns when the
@@ -52,7 +51,7 @@ func (sv *Supervisor) DrainWorker(ctx context.Context, name string, drain bool) 
 	return sv.undrainWorker(set, index)
 }
 
-// indexOf returns the position of a worker by its name; -1: there is none.
+// indexOf returns the position of the named worker, or -1.
 func (set *workerSet) indexOf(name string) int {
 	if set == nil {
 		return -1
@@ -95,7 +94,7 @@ func (sv *Supervisor) drainWorker(ctx context.Context, set *workerSet, index int
 	}
 	sv.mu.Unlock()
 	sv.noteDrains(set)
-	sv.assignNow(ctx) // the others accept on its slots before it stops
+	sv.assignNow(ctx) // the other workers must accept on its slots before it stops
 	sv.retire(leaving)
 	if w != nil {
 		sv.run(func() { sv.runDrained(w) })
@@ -125,7 +124,7 @@ func (sv *Supervisor) undrainWorker(set *workerSet, index int) error {
 	return nil
 }
 
-// runDrained reports the end of a drain.
+// runDrained waits for a drained worker to exit, and emits an event.
 func (sv *Supervisor) runDrained(w *worker) {
 	select {
 	case <-w.handled:

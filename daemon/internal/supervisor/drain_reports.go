@@ -7,10 +7,11 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// maxDrained bounds the reports of exited workers, which the status lists.
+// maxDrained limits how many drain reports of exited workers are kept for the status.
 const maxDrained = 256
 
-// drainReports returns the drains of the last exited workers, then those of the running ones. The caller holds mu.
+// drainReports returns the drain reports of recently exited workers, followed by those of workers that are still
+// draining. The caller holds mu.
 func (sv *Supervisor) drainReports() []stats.WorkerDrain {
 	all := slices.Clone(sv.counters.drained)
 	for _, w := range sv.draining {
@@ -23,7 +24,7 @@ func (sv *Supervisor) drainReports() []stats.WorkerDrain {
 
 // drainReport returns the last counts of a draining worker. The caller holds Supervisor.mu.
 func (w *worker) drainReport() (report stats.WorkerDrain, drains bool) {
-	if w.phase != draining && w.drain.End.IsZero() { // an adopted worker may exit before it has its phase
+	if w.phase != draining && w.drain.End.IsZero() { // an adopted worker may exit before its phase is set
 		return report, false
 	}
 	report = stats.WorkerDrain{Worker: w.name(), PID: w.pid, Until: w.drain.End.Round(time.Second)}
@@ -47,7 +48,7 @@ func (c *nodeCounters) retireDrain(report stats.WorkerDrain) {
 	c.drained = append(c.drained[max(0, len(c.drained)+1-maxDrained):], report)
 }
 
-// isOverdue reports whether an exited worker had connections until the planned end of its drain. The caller holds
+// isOverdue reports whether an exited worker still had connections at its drain deadline. The caller holds
 // Supervisor.mu.
 func (w *worker) isOverdue() bool {
 	if h := w.stats.Handover; h != nil {

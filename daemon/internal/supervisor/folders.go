@@ -14,13 +14,13 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// A worker gets its permissions for folders when it starts. So the supervisor replaces the workers, as in an upgrade to
-// the same binary, when a configuration or a deploy brings a folder that they cannot read.
+// A worker's permissions to read folders are fixed when it starts. If a new configuration or a deploy introduces a
+// folder that the workers cannot read, the supervisor therefore replaces them, as in an upgrade to the same binary.
 
 const (
 	surveyEvery = 2 * time.Second
-	surveyShare = 50               // surveys take at most one part in so many of the time
-	renewEvery  = 30 * time.Second // at most, for deploys; old workers may still drain
+	surveyShare = 50               // surveys take at most 1/surveyShare of the time
+	renewEvery  = 30 * time.Second // minimum interval for deploys, since old workers may still be draining
 )
 
 // folderState is guarded by Supervisor.mu.
@@ -29,17 +29,17 @@ type folderState struct {
 	problems []api.Problem
 }
 
-// SurveyFolders looks at the folders of a policy as workers with this setting of workers.user would.
+// SurveyFolders inspects the folders in p as workers would see them, given the value of workers.user.
 func SurveyFolders(p *folders.Policy, user string) folders.Survey {
 	var as *privilege.User
 	if p != nil {
-		as, _, _ = workerUser(user, privilege.StoreUser()) // the start of a worker reports an error
+		as, _, _ = workerUser(user, privilege.StoreUser()) // starting a worker will report any error
 	}
 	return p.Survey(as)
 }
 
-// admitFolders checks the folders of u, and lets the workers read them before they get u. Only a folder that u adds must
-// be readable: one that has vanished must prevent neither a start nor the renewal of a certificate.
+// admitFolders checks the folders in u, and makes sure that the workers can read them before they get u. Only a folder
+// that u adds must be readable. An existing folder that has vanished must not prevent a start or a certificate renewal.
 func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
 	u.folders = folders.NewPolicy(u.Config, u.File)
 	s := SurveyFolders(u.folders, u.Config.Workers.User)
@@ -61,12 +61,12 @@ func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
 	getsNewWorkers := sv.mustReplace(u)
 	sv.mu.Unlock()
 	fit := getsNewWorkers || sv.workersFit(s)
-	if !fit && last != nil && last.Config != nil { // the new workers serve last until the commit
+	if !fit && last != nil && last.Config != nil { // the new workers serve the previous update until u is committed
 		before := SurveyFolders(folders.NewPolicy(last.Config, last.File), u.Config.Workers.User)
 		s.Grants = append(s.Grants, s.Safe(before.Grants)...)
 	}
 	sv.useSurvey(s)
-	if fit || last == nil { // runFolders replaces adopted workers whose configuration is unknown
+	if fit || last == nil { // without last, runFolders replaces the adopted workers later
 		return nil
 	}
 	return sv.renewWorkers(ctx)
@@ -79,7 +79,7 @@ func (sv *Supervisor) workersFit(s folders.Survey) bool {
 	return !slices.ContainsFunc(sv.workers(set), func(w *worker) bool { return !s.Fits(w.record.Folders) })
 }
 
-// renewWorkers replaces the workers by others of the same binary. The caller has called beginChange.
+// renewWorkers replaces the workers with new ones that run the same binary. The caller has called beginChange.
 func (sv *Supervisor) renewWorkers(ctx context.Context) error {
 	sv.mu.Lock()
 	binary := "/proc/self/fd/" + strconv.Itoa(int(sv.current.binary.Fd()))
@@ -111,7 +111,7 @@ func (sv *Supervisor) useSurvey(s folders.Survey, problems ...api.Problem) {
 	wake(sv.changed)
 }
 
-// PathProblems returns the folders of routes that the workers cannot serve, and an access log that they lack.
+// PathProblems reports route folders that the workers cannot serve, and an access log that cannot be written.
 func (sv *Supervisor) PathProblems() []api.Problem {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -122,7 +122,8 @@ func (sv *Supervisor) PathProblems() []api.Problem {
 		Do: "create its directory or correct the permissions, then send USR1 to lbd"})
 }
 
-// runFolders follows deploys. Close does not wait for it, because a file system may hang.
+// runFolders periodically surveys the folders, to notice deploys that move them. Close does not wait for it, because a
+// file system may hang.
 func (sv *Supervisor) runFolders() {
 	var renewed time.Time
 	for pause := surveyEvery; ; {
@@ -147,7 +148,8 @@ func (sv *Supervisor) runFolders() {
 	}
 }
 
-// followSurvey applies a survey of u, unless u was replaced meanwhile. It reports whether it has tried to renew the workers.
+// followSurvey acts on a survey of u's folders, unless u has been replaced in the meantime. It reports whether it tried
+// to replace the workers.
 func (sv *Supervisor) followSurvey(u *Update, s folders.Survey, mayRenew bool) bool {
 	if sv.beginChange(sv.ctx) != nil {
 		return false
@@ -162,7 +164,7 @@ func (sv *Supervisor) followSurvey(u *Update, s folders.Survey, mayRenew bool) b
 		sv.useSurvey(s)
 	case mayRenew:
 		sv.useSurvey(s)
-		_ = sv.renewWorkers(sv.ctx) // a failure is an event, and a problem from the next survey on
+		_ = sv.renewWorkers(sv.ctx) // a failure emits an event, and the next survey reports it as a problem
 		return true
 	default:
 		sv.useSurvey(s, api.Problem{Subject: "files", Text: "a folder has moved to a place that the running workers may not read",

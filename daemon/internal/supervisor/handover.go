@@ -10,13 +10,13 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// startHandover connects each old worker to a new one, to which it then transfers its
-// connections. The connections of a worker that does not support this drain.
+// startHandover pairs each old worker with a new one, to which it then transfers its connections. If the pairing fails,
+// the old worker keeps its connections until they end.
 func (sv *Supervisor) startHandover(old, fresh []*worker) {
 	if len(fresh) == 0 {
 		return
 	}
-	_ = each(old, func(w *worker) error { // concurrently, so that a stuck worker delays no other one
+	_ = each(old, func(w *worker) error { // concurrently, so that a stuck worker does not delay the others
 		sv.mu.Lock()
 		from, to := w.conn, fresh[slices.Index(old, w)%len(fresh)].conn
 		sv.mu.Unlock()
@@ -30,8 +30,8 @@ func (sv *Supervisor) startHandover(old, fresh []*worker) {
 	})
 }
 
-// repeatHandover connects the old workers again, because a worker that received connections
-// may have exited.
+// repeatHandover pairs all draining workers again, because a worker that was receiving their connections may have
+// exited.
 func (sv *Supervisor) repeatHandover() {
 	sv.mu.Lock()
 	leaving := slices.Clone(sv.draining)
@@ -40,8 +40,8 @@ func (sv *Supervisor) repeatHandover() {
 	sv.startHandover(leaving, sv.workers(current))
 }
 
-// pairIfAlone connects an old worker again if it reports connections without a receiver. The last one may have been too slow
-// to reply, and these connections would otherwise end with drain.linger.
+// pairIfAlone pairs a draining worker again if it reports connections that have no receiver. The previous receiver may
+// have been too slow to reply, and these connections would otherwise be closed after drain.linger.
 func (sv *Supervisor) pairIfAlone(w *worker) {
 	sv.mu.Lock()
 	h, current := w.stats.Handover, sv.current
@@ -51,7 +51,7 @@ func (sv *Supervisor) pairIfAlone(w *worker) {
 		return
 	}
 	if fresh := sv.workers(current); len(fresh) > 0 {
-		sv.startHandover([]*worker{w}, fresh[rand.N(len(fresh)):]) // another one than a stalled one, sooner or later
+		sv.startHandover([]*worker{w}, fresh[rand.N(len(fresh)):]) // random, so that a stalled receiver is eventually avoided
 	}
 }
 

@@ -9,18 +9,18 @@ import (
 // A worker that gets too little CPU time still answers its pings, so it never counts as stuck, but all its clients wait.
 const (
 	lateAfter = 100 * time.Millisecond
-	// A worker begins to lag when lagBegins of its last 16 pings were late, and stops when only lagEnds were.
+	// A worker counts as lagging once lagBegins of its last 16 pings were late, and until no more than lagEnds were.
 	lagBegins, lagEnds = 10, 4
 )
 
-// lag records which of a worker's last pings found it late.
+// lag records which of a worker's recent pings were late.
 type lag struct {
 	late      uint16 // a bit for each ping
 	isLagging bool
 }
 
-// add records a ping, and reports whether isLagging has changed. A ping is late if its reply took long, which shows that the
-// whole process waits, or if an event loop is behind. loopAges is in ms.
+// add records a ping, and reports whether isLagging has changed. A ping is late if the reply was slow, which shows that
+// the whole process is being delayed, or if any event loop is behind. loopAges is in ms.
 func (l *lag) add(took time.Duration, loopAges []int64) (changed bool) {
 	l.late <<= 1
 	if took > lateAfter || len(loopAges) > 0 && slices.Max(loopAges) > lateAfter.Milliseconds() {

@@ -4,7 +4,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// setLimits gives a new set the memory of the previous one.
+// setLimits gives a new worker set the shared memory for rate limits that the previous set used.
 func (sv *Supervisor) setLimits(set *workerSet) error {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

@@ -14,20 +14,20 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// After an upgrade or the drain of a worker, the connections that cannot move stay in their worker for up to
-// drain.linger. That worker receives all that a serving one does, except sockets. The end of a drain only ever moves to an
-// earlier time, and run_dir records it for the next supervisor.
+// After an upgrade or a worker drain, connections that cannot be handed over stay in the old worker for up to
+// drain.linger. A lingering worker receives the same updates as a serving one, except for sockets. Its drain deadline
+// can only move earlier, and is recorded in run_dir for the next supervisor.
 
 const (
 	maxLingeringSets = 3
-	maxDrainingSets  = 16              // including those whose connections are still moving
-	maxQUICSockets   = 1024            // of an address: the lower limit of the two ways in which packets find their socket
-	evictionTime     = 3 * time.Second // in which an evicted worker moves what it can
-	endGrace         = 3 * time.Second // by which a worker may exceed its drain
+	maxDrainingSets  = 16              // includes sets that are still handing over connections
+	maxQUICSockets   = 1024            // per address; the lower of the limits of the two steering methods
+	evictionTime     = 3 * time.Second // time for an evicted worker to hand over what it can
+	endGrace         = 3 * time.Second // how long a worker may overrun its drain deadline
 )
 
-// retire lets workers that accept no connections hand theirs over, and linger with the rest. It pairs the workers of
-// earlier drains again, because their receivers may be among these.
+// retire makes workers that have stopped accepting hand over their connections, and linger with the rest. It also pairs
+// the workers from earlier drains again, because their receivers may be among those now leaving.
 func (sv *Supervisor) retire(leaving []*worker) {
 	sv.mu.Lock()
 	earlier := slices.DeleteFunc(slices.Clone(sv.draining), func(w *worker) bool { return slices.Contains(leaving, w) || w.unresponsive })
@@ -39,7 +39,7 @@ func (sv *Supervisor) retire(leaving []*worker) {
 	sv.boundLingering()
 }
 
-// linger drains workers for drain.linger. An adopted worker that drains already keeps its end.
+// linger drains workers for up to drain.linger. An adopted worker that is already draining keeps its deadline.
 func (sv *Supervisor) linger(workers []*worker) {
 	settings := sv.drainSettings()
 	_ = each(workers, func(w *worker) error {
@@ -59,7 +59,8 @@ func (sv *Supervisor) linger(workers []*worker) {
 	})
 }
 
-// drain lets workers finish and exit after timeout or linger, whichever is longer, unless their drain ends earlier.
+// drain tells workers to finish their connections and exit, at the latest after timeout or linger, whichever is longer.
+// An earlier deadline stays in force.
 func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 	request := control.DrainRequest{Milliseconds: timeout.Milliseconds(), Linger: linger.Milliseconds()}
 	_ = each(workers, func(w *worker) error {
@@ -71,7 +72,8 @@ func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 		if c != nil {
 			_, err = c.Quick(sv.ctx, control.OpDrain, request, nil, nil)
 		}
-		// The signal drains without lingering, so a worker that is merely late does not get it.
+		// Fall back on SIGTERM. It drains without lingering, so do not send it to a lingering worker that was merely
+		// slow to reply.
 		if err != nil && sv.ctx.Err() == nil && (c == nil || c.Failure() != nil || linger <= timeout) {
 			w.signal(unix.SIGTERM)
 		}
@@ -79,7 +81,7 @@ func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 	})
 }
 
-// limitDrain records the end of a drain, and kills the worker if it exceeds that.
+// limitDrain records a worker's drain deadline, and arranges to kill the worker if it overruns it.
 func (sv *Supervisor) limitDrain(w *worker, timeout, linger time.Duration) {
 	now := time.Now()
 	end := now.Add(max(timeout, linger))
@@ -95,7 +97,7 @@ func (sv *Supervisor) limitDrain(w *worker, timeout, linger time.Duration) {
 	sv.run(func() { sv.runEnd(w, end.Add(endGrace)) })
 }
 
-// runEnd kills a worker that exceeds its drain.
+// runEnd kills a worker that is still running at end.
 func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 	select {
 	case <-w.exited:
@@ -106,14 +108,16 @@ func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 	}
 }
 
-// runFollow sends each new configuration to a lingering worker, so that revocation lists and removed listeners apply to
-// its connections. No change waits for this worker or fails because of it. has is its configuration; nil: another one.
+// runFollow sends each new configuration to a lingering worker, so that updated revocation lists and removed listeners
+// apply to its connections too. No change waits for this worker or fails because of it. has is the worker's current
+// configuration, or nil if it runs an older one.
 func (sv *Supervisor) runFollow(w *worker, has *Update) {
 	for {
 		sv.mu.Lock()
-		// drain.timeout may cover all of drain.linger. Then only its counts tell the worker from one of a version that cannot linger.
+		// If drain.timeout is as long as drain.linger, the deadlines do not show whether the worker lingers. Only its
+		// handover counters then distinguish it from a version that cannot linger.
 		u, follows := sv.update, w.conn != nil && (w.drain.End.After(w.drain.LingerFrom) || w.stats.Handover != nil)
-		if sv.options.Compiled && w.set != sv.current { // it may be of another build
+		if sv.options.Compiled && w.set != sv.current { // it may run a different build
 			follows = false
 		}
 		sv.mu.Unlock()
@@ -149,7 +153,7 @@ func (sv *Supervisor) follow(w *worker, last, u *Update) {
 	}
 }
 
-// evict lets draining workers end within a time, unless they do so anyway.
+// evict shortens the drain of workers so that they exit within the given time. It skips those that would do so anyway.
 func (sv *Supervisor) evict(workers []*worker, within time.Duration, why string) {
 	end := time.Now().Add(within)
 	var evicted []*worker
@@ -173,7 +177,7 @@ func (sv *Supervisor) evict(workers []*worker, within time.Duration, why string)
 	sv.drain(evicted, within, 0)
 }
 
-// boundLingering evicts the oldest set while there are too many, or while memory is short.
+// boundLingering evicts the oldest draining worker set for as long as there are too many sets or memory is short.
 func (sv *Supervisor) boundLingering() {
 	for range maxDrainingSets {
 		sv.mu.Lock()
@@ -186,8 +190,9 @@ func (sv *Supervisor) boundLingering() {
 	}
 }
 
-// nextToEvict returns the workers that must end, with the reason; nil: the bounds hold. A lack of memory ends no worker
-// before drain.timeout, because a handover needs the old and the new heap for a moment. The caller holds Supervisor.mu.
+// nextToEvict returns the draining workers that must be evicted next, and why. It returns nil if all limits are met.
+// Memory pressure evicts no worker before drain.timeout, because a handover briefly needs both the old and the new
+// heap. The caller holds Supervisor.mu.
 func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest []*worker, why string) {
 	endsSoon := func(w *worker) bool { return w.gone() || !w.drain.End.After(now.Add(evictionTime)) }
 	leaving = slices.DeleteFunc(slices.Clone(leaving), endsSoon)
@@ -214,8 +219,8 @@ func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest [
 	return nil, ""
 }
 
-// setsOf groups the workers that match by their set. Each further process of a position belongs to a further group, so
-// that repeated drains of one position have the same bound as upgrades.
+// setsOf groups the matching workers by worker set. A second process from the same position goes into a separate group,
+// so that repeatedly draining one position counts against the same limit as repeated upgrades.
 func setsOf(workers []*worker, match func(*worker) bool) (sets [][]*worker) {
 	for _, w := range workers {
 		if !match(w) {
@@ -232,7 +237,7 @@ func setsOf(workers []*worker, match func(*worker) bool) (sets [][]*worker) {
 	return sets
 }
 
-// lacksQUICSockets reports whether the old and the current workers leave too few sockets for another set.
+// lacksQUICSockets reports whether the old and current workers leave too few QUIC sockets for another worker set.
 func lacksQUICSockets(old [][]*worker, current *workerSet) bool {
 	if current == nil {
 		return false
@@ -244,7 +249,8 @@ func lacksQUICSockets(old [][]*worker, current *workerSet) bool {
 	return sockets > maxQUICSockets
 }
 
-// exceedsMemory reports whether the old and the current workers use more than the current set alone may.
+// exceedsMemory reports whether the old and current workers together use more memory than the current set alone is
+// allowed.
 func exceedsMemory(leaving []*worker, current *workerSet) bool {
 	if current == nil {
 		return false

@@ -39,8 +39,8 @@ func (sv *Supervisor) CloseListener(ctx context.Context, name string) (closed bo
 	return true, nil
 }
 
-// OpenListener opens the sockets of a listener that has none. After an error, for example
-// because another program has the port now, it still has none.
+// OpenListener opens the sockets of a closed listener. After an error, for example because another program has taken
+// the port, the listener stays closed.
 func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
 	if err := sv.beginChange(ctx); err != nil {
 		return err
@@ -60,7 +60,7 @@ func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
 	}
 	sv.acceptAgain(ctx, name)
 	for _, g := range opened {
-		if err := g.Listen(0); err != nil { // before a worker has it, because a worker accepts at once
+		if err := g.Listen(0); err != nil { // listen first, because a worker accepts as soon as it gets the socket
 			closeGroups(opened)
 			return fmt.Errorf("listener %s: %w", name, err)
 		}
@@ -81,9 +81,8 @@ func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
 
 const repairInterval = time.Second
 
-// runRepair restarts listening sockets that a worker has stopped. Seccomp cannot prevent that,
-// because it cannot distinguish them from connections, and the kernel does not report which worker
-// it was.
+// runRepair restarts listening sockets that a worker has shut down. Seccomp cannot prevent the shutdown, because it
+// cannot tell listening sockets from connections. The kernel does not report which worker did it.
 func (sv *Supervisor) runRepair() {
 	for {
 		select {
@@ -98,14 +97,14 @@ func (sv *Supervisor) runRepair() {
 	}
 }
 
-// repairSockets returns a line for the status; "": no socket had stopped.
+// repairSockets restarts stopped sockets, and returns a status note, or "" if none had stopped.
 func (sv *Supervisor) repairSockets() (line string) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	for _, g := range sv.groups {
 		stopped, err := g.Repair(sv.slots)
 		if stopped {
-			delete(sv.notes, "steer") // Steer fails on a stopped socket, and follows the repair
+			delete(sv.notes, "steer") // Steer fails on a stopped socket, and is retried after the repair
 		}
 		switch {
 		case err != nil:

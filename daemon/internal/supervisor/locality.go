@@ -8,22 +8,22 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/listen"
 )
 
-// hostLifetime is the interval at which the steering follows changes of the receive queues, such as by ethtool -L.
+// hostLifetime is how often steering rereads the host's receive queues, to follow changes such as ethtool -L.
 const hostLifetime = 10 * time.Second
 
-// hostCache spares an assignment of slots the walk through sysfs.
+// hostCache caches the host's topology, so that not every slot assignment has to walk sysfs.
 type hostCache struct {
 	listen.Host
 	readAt time.Time
 }
 
 func (c *hostCache) refresh(read func() listen.Host) {
-	if time.Since(c.readAt) > hostLifetime/8 { // the shortest wait of pace.After
+	if time.Since(c.readAt) > hostLifetime/8 { // pace.After may fire this early
 		c.Host, c.readAt = read(), time.Now()
 	}
 }
 
-// interfaces returns those whose receive queues select the slots. Only runAssign calls it.
+// interfaces returns the network interfaces whose receive queues select the slots. Only runAssign calls it.
 func (sv *Supervisor) interfaces() []listen.Interface {
 	if sv.followsHost() {
 		sv.host.refresh(sv.options.Host)
@@ -39,7 +39,7 @@ func (sv *Supervisor) followsHost() bool {
 	return sv.locality
 }
 
-// cpusOf returns the CPUs of a new worker; nil: those of the supervisor.
+// cpusOf returns the CPUs for a new worker, or nil if it should inherit the supervisor's.
 func (sv *Supervisor) cpusOf(set *workerSet, index int) []int {
 	if !sv.followsHost() {
 		return nil
@@ -47,8 +47,8 @@ func (sv *Supervisor) cpusOf(set *workerSet, index int) []int {
 	return sv.options.Host().CPUs(index, set.processes)
 }
 
-// bindThread restricts the calling thread, and the processes that it starts, to the CPUs. The kernel then allocates
-// their memory on the nodes of those. If it rejects the CPUs, the process runs on all.
+// bindThread restricts the calling thread, and any process that it starts, to cpus. The kernel then allocates their
+// memory on the NUMA nodes of those CPUs. If the kernel rejects the set, the process runs on all CPUs.
 func bindThread(cpus []int) {
 	var set unix.CPUSet
 	for _, cpu := range cpus {

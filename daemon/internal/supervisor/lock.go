@@ -15,7 +15,7 @@ import (
 // LockedError reports that another lbd uses the run directory.
 type LockedError struct {
 	RunDir string
-	PID    int // 0: unknown
+	PID    int // 0 if unknown
 }
 
 func (e *LockedError) Error() string {
@@ -41,7 +41,7 @@ func Lock(dir string) (*os.File, error) {
 		return nil, err
 	}
 	sweep(dir)
-	// The pid is for the error message of others; flock is the lock.
+	// The pid is only for other processes' error messages. The flock is the actual lock.
 	if err := f.Truncate(0); err == nil {
 		_, _ = f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
 	}
@@ -58,8 +58,8 @@ func sweep(dir string) {
 	}
 }
 
-// A supervisor that is killed while it starts a worker leaves a child process with the
-// lock, until the child executes the worker's binary.
+// If a supervisor is killed while starting a worker, the forked child holds the lock until it executes the worker's
+// binary. Locking is therefore retried for a moment.
 const (
 	lockTries = 50
 	lockTick  = 20 * time.Millisecond
@@ -75,7 +75,7 @@ func flock(f *os.File, dir string) error {
 			return fmt.Errorf("lock run_dir %s: %w", dir, err)
 		}
 		if pid := holder(f); pid == 0 || unix.Kill(pid, 0) != unix.ESRCH {
-			break // it runs
+			break // the holder is still running
 		}
 		time.Sleep(lockTick)
 	}
@@ -103,7 +103,7 @@ func own(dir string) error {
 	return nil
 }
 
-// LockedBy returns the pid of the last process that locked the run directory; 0: unknown.
+// LockedBy returns the pid of the last process that locked the run directory, or 0 if that is unknown.
 func LockedBy(dir string) int {
 	f, err := os.Open(filepath.Join(dir, "lock"))
 	if err != nil {

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// openAccess opens the configured access log, unless it is open. Workers receive its
-// descriptor, so they open no path. undo restores the previous log. A log that cannot be opened
-// fails an edit, but must not prevent a start.
+// openAccess opens the configured access log, unless it is already open. Workers receive the descriptor, so they never
+// open the path. undo restores the previous log. If the log cannot be opened, an edit fails, but startup continues
+// without it.
 func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
 	sv.mu.Lock()
 	before, was, wasErr := sv.access, sv.accessName, sv.accessErr
@@ -22,7 +22,7 @@ func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
 	unopened := err
 	if err != nil && was == "" {
 		sv.options.Log.Error("lbd starts without its access log", "err", err)
-		file, err = sv.accessFile(os.DevNull) // workers that start without a descriptor could not get one later
+		file, err = sv.accessFile(os.DevNull) // a worker that starts without a descriptor cannot be given one later
 	}
 	if err != nil {
 		return nil, err

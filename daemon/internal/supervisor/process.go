@@ -41,18 +41,20 @@ type worker struct {
 	adopted bool
 	record  workerRecord
 
-	cmd   *exec.Cmd // nil: an adopted worker, which is no child of this process
-	pidfd *os.File  // nil: a child of this process
+	cmd   *exec.Cmd // nil for an adopted worker
+	pidfd *os.File  // set only for an adopted worker
 
-	flight   []byte   // memory of its flight recorder; nil: none. Guarded by Supervisor.mu until exited
-	startLog *os.File // its stderr until it is ready; nil: not available
+	// flight is the mapped memory of the worker's flight recorder, or nil. It is guarded by Supervisor.mu until the
+	// worker has exited.
+	flight   []byte
+	startLog *os.File // its stderr until it is ready; nil if unavailable
 
 	exited      chan struct{} // closed when the process has ended
-	exitStatus  string        // exit status; read after exited
-	startOutput string        // output before it was ready; read after exited
-	handled     chan struct{} // closed when its end has been handled
+	exitStatus  string        // valid once exited is closed
+	startOutput string        // what it wrote before it was ready; valid once exited is closed
+	handled     chan struct{} // closed when handleExit has finished
 
-	stateChanged chan struct{} // a token lets runState send the state
+	stateChanged chan struct{} // signals runState to send the state
 
 	// Guarded by Supervisor.mu.
 	conn         *control.Conn
@@ -60,18 +62,18 @@ type worker struct {
 	access       bool // it writes an access log
 	phase        phase
 	drain        drainRecord
-	updated      chan struct{} // a token lets runFollow send the configuration; nil: it does not linger
+	updated      chan struct{} // signals runFollow to send the configuration; nil unless lingering
 	generation   uint64
 	assigned     []control.SlotThread
-	datagrams    map[netip.AddrPort]control.DatagramSockets // by the configured address
+	datagrams    map[netip.AddrPort]control.DatagramSockets // its UDP sockets, by configured address
 	lastReply    time.Time                                  // time of the last reply to a ping
 	unresponsive bool                                       // the last ping failed
 	lag          lag
-	stuck        []bool // by thread: its event loop does not run
+	stuck        []bool // for each thread, whether its event loop has stopped
 	state        uint64 // version of the last state that it received
-	tickets      int64  // hour of its ticket keys
+	tickets      int64  // the hour for which it has session ticket keys
 	stats        stats.Stats
-	finalStats   bool // stats is from its last message
+	finalStats   bool // stats came from its final message
 	detail       string
 }
 
@@ -112,10 +114,10 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, co
 	return c, h, nil
 }
 
-// errForeign: the worker uses another version of the protocol.
+// errForeign means that the worker speaks an unsupported version of the control protocol.
 var errForeign = errors.New("uses version")
 
-// prepareConfig lets the worker build a configuration.
+// prepareConfig tells the worker to build a configuration.
 func (sv *Supervisor) prepareConfig(ctx context.Context, c *control.Conn, u *Update) error {
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout+sv.launchSettings().StartTime+u.buildTime())
 	defer cancel()
@@ -139,7 +141,7 @@ func (w *worker) signal(s syscall.Signal) {
 	}
 }
 
-// wait returns the exit status after the process has ended.
+// wait blocks until the process has exited, and returns its exit status.
 func (w *worker) wait() string {
 	if w.cmd != nil {
 		_ = w.cmd.Wait()
@@ -153,8 +155,8 @@ func (w *worker) wait() string {
 	}
 }
 
-// reap returns the exit status of an adopted worker. It may be a child of this process,
-// started by the binary that ran in it before.
+// reap returns an adopted worker's exit status, if available. The worker may be a child of this process, started by the
+// binary that ran in it before the exec.
 func reap(pid int) string {
 	var status unix.WaitStatus
 	if n, err := unix.Wait4(pid, &status, unix.WNOHANG, nil); err != nil || n != pid {
@@ -175,8 +177,8 @@ func (w *worker) gone() bool {
 	}
 }
 
-// failedStart explains why a new worker did not become ready. Its exit status and its
-// output are more useful than the error of the connection.
+// failedStart explains why a new worker did not become ready. It prefers the worker's exit status and output, which are
+// more useful than the connection error.
 func (w *worker) failedStart(err error) error {
 	if errors.Is(err, errForeign) { // it exits because the supervisor disconnects
 		return fmt.Errorf("worker %s: %w", w.name(), err)
@@ -187,7 +189,7 @@ func (w *worker) failedStart(err error) error {
 			return fmt.Errorf("worker %s exited during its start (%s) without a message", w.name(), w.exitStatus)
 		}
 		return fmt.Errorf("worker %s exited during its start (%s): %s", w.name(), w.exitStatus, lastLines(w.startOutput))
-	case <-time.After(200 * time.Millisecond): // a connection ends before its process does
+	case <-time.After(200 * time.Millisecond): // the connection closes slightly before the process exits
 	}
 	if text := startOutput(w.startLog); text != "" {
 		return fmt.Errorf("worker %s (pid %d): %w; its last output: %s", w.name(), w.pid, err, lastLines(text))
@@ -197,7 +199,7 @@ func (w *worker) failedStart(err error) error {
 
 func (w *worker) name() string { return fmt.Sprintf("%d.%d", w.set.number, w.index) }
 
-// readiness returns the input of assign; the caller holds Supervisor.mu.
+// readiness describes the worker for assign. The caller holds Supervisor.mu.
 func (w *worker) readiness() readiness {
 	if w == nil || w.phase != ready || w.unresponsive || w.gone() {
 		return readiness{}

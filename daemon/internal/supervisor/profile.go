@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// profileTimeout bounds the time in which a worker writes a profile that it has recorded.
+// profileTimeout limits how long a worker may take to send a profile after recording it.
 const profileTimeout = 20 * time.Second
 
 // Profile returns a profile of the worker that the request names. The supervisor does not parse it.

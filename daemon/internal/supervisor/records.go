@@ -17,16 +17,16 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// Workers parse all traffic, so a supervisor treats them as untrusted. It records in run_dir,
-// to which they cannot write, what it gave them. The next supervisor accepts from a worker only
-// the binary, the descriptors and the configuration that these records identify.
+// Workers parse all traffic, so the supervisor treats them as untrusted. It records what it gave them in run_dir, where
+// they cannot write. The next supervisor accepts from a worker only the binary, descriptors and configuration that
+// these records identify.
 
-// workerRecord describes a worker process. Its file is beside the control socket.
+// workerRecord describes a worker process. It is saved in a file next to the worker's control socket.
 type workerRecord struct {
-	Socket    fileID          `json:"socket"`   // a later socket may have the same name
-	PID       int             `json:"pid"`      // 0: the worker has no file
-	Start     string          `json:"start"`    // see startOf; "": unknown
-	Protocol  int             `json:"protocol"` // of the supervisor that started it
+	Socket    fileID          `json:"socket"`   // identifies the socket, whose name may be reused
+	PID       int             `json:"pid"`      // 0 if the worker has no record file
+	Start     string          `json:"start"`    // see startOf; empty if unknown
+	Protocol  int             `json:"protocol"` // protocol version of the supervisor that started it
 	Set       int             `json:"set"`
 	Index     int             `json:"index"`
 	Processes int             `json:"processes"`
@@ -36,15 +36,15 @@ type workerRecord struct {
 	Limits    fileID          `json:"limits"`
 	Disks     []diskRecord    `json:"disks,omitempty"`
 	Folders   []folders.Grant `json:"folders,omitempty"`
-	User      *privilege.User `json:"user,omitempty"` // nil if it has the user of the supervisor
+	User      *privilege.User `json:"user,omitempty"` // nil if it runs as the supervisor's user
 	drainRecord
 }
 
 // drainRecord describes the drain of a worker.
 type drainRecord struct {
-	End        time.Time `json:"drain_end,omitzero"`   // zero: no supervisor has begun its drain
-	LingerFrom time.Time `json:"linger_from,omitzero"` // drain.timeout is over then
-	Evicted    bool      `json:"evicted,omitempty"`    // End is earlier than planned
+	End        time.Time `json:"drain_end,omitzero"`   // the deadline; zero until a supervisor starts the drain
+	LingerFrom time.Time `json:"linger_from,omitzero"` // when drain.timeout ends
+	Evicted    bool      `json:"evicted,omitempty"`    // End was brought forward
 }
 
 // diskRecord describes a disk of the cache.
@@ -72,12 +72,12 @@ func newRecord(w *worker) workerRecord {
 	return r
 }
 
-// startOf returns the boot and the start time of a process. They distinguish it from later ones
-// with its pid, and it cannot change them. "": there is no such process, or /proc hides it.
+// startOf returns the boot ID and the start time of a process. These distinguish it from later processes with the same
+// pid, and the process cannot change them. It returns "" if there is no such process, or if /proc hides it.
 func startOf(pid int) string {
-	const startField = 19 // of proc_pid_stat(5), counted from the state
+	const startField = 19 // index of starttime in proc_pid_stat(5), counting from the state field
 	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // the name may have any byte
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]) // skip the name, which may contain any byte
 	if len(fields) <= startField {
 		return ""
 	}
@@ -85,7 +85,7 @@ func startOf(pid int) string {
 	return fmt.Sprintf("%s %s", bytes.TrimSpace(boot), fields[startField])
 }
 
-// recordOf returns the record of a control socket; its PID is 0 if there is none.
+// recordOf returns the record that belongs to a control socket. Its PID is 0 if there is none.
 func recordOf(socket string) (workerRecord, error) {
 	var r workerRecord
 	if found, err := readRecord(recordPath(socket), &r); !found || r.Socket != idOfPath(socket) {
@@ -101,8 +101,8 @@ func recordsOurProtocol(socket string) bool {
 	return r.PID != 0 && control.Supports(r.Protocol)
 }
 
-// loadRecord returns the record of the worker that sent h on a control socket. ErrInvalid: the
-// sender is another process than the recorded one.
+// loadRecord returns the record of the worker that sent h on a control socket. It returns control.ErrInvalid if the
+// sender is not the recorded process.
 func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRecord, error) {
 	r, err := recordOf(socket)
 	switch {
@@ -116,9 +116,8 @@ func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRec
 	return r, nil
 }
 
-// deriveRecord describes a worker whose record is lost.
-// The name of the socket has its position, and data_dir its disks. The record identifies no
-// binary, so the supervisor restarts this set with its own.
+// deriveRecord reconstructs a lost record. It takes the worker's position from the socket's name, and its disks from
+// data_dir. The result identifies no binary, so the supervisor uses its own binary to restart workers in this set.
 func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerRecord, error) {
 	r := workerRecord{Processes: h.Processes, Threads: h.Threads}
 	if _, err := fmt.Sscanf(filepath.Base(socket), "worker-%d-%d", &r.Set, &r.Index); err != nil || r.Index < 0 || r.Index >= r.Processes {
@@ -127,14 +126,14 @@ func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerR
 	timeouts := strings.Fields(h.Disks)
 	for i, path := range sv.listedDisks() {
 		if i < len(timeouts) {
-			timeout, _ := time.ParseDuration(timeouts[i]) // checked with the message
+			timeout, _ := time.ParseDuration(timeouts[i]) // already validated with the message
 			r.Disks = append(r.Disks, diskRecord{idOfPath(path), timeout})
 		}
 	}
 	return r, nil
 }
 
-// correct replaces the claims of a worker by the recorded values.
+// correct overwrites what the worker claims in h with the recorded values.
 func (r workerRecord) correct(h *control.HelloReply) {
 	h.Set, h.Index, h.Processes, h.Threads = r.Set, r.Index, r.Processes, r.Threads
 	if r.PID == 0 {
@@ -144,13 +143,13 @@ func (r workerRecord) correct(h *control.HelloReply) {
 	h.Drain = max(0, time.Until(r.End).Milliseconds())
 }
 
-// recordDrain records the end of a worker's drain, so that the worker cannot extend it at an adoption.
+// recordDrain saves a worker's drain deadline, so that the worker cannot extend it when it is adopted.
 func (sv *Supervisor) recordDrain(w *worker) {
 	r := w.record
 	if r.PID == 0 {
 		return
 	}
-	sv.saving.Lock() // so that no earlier state replaces a later one
+	sv.saving.Lock() // so that an older state cannot overwrite a newer one
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
 	r.drainRecord = w.drain
@@ -168,12 +167,12 @@ func removeSocket(socket string) {
 	_ = os.Remove(socket)
 }
 
-// configsFile has the digests of the configurations that workers may serve. The configuration
-// names the user of the workers, and files that the supervisor opens.
+// configsFile lists the digests of the configurations that workers may be serving. A configuration returned by a worker
+// must be verified, because it names the workers' user and files that the supervisor opens.
 const configsFile = "configs.json"
 
-// recordConfig records an update before any worker switches to it. Some may still serve the
-// previous one when the supervisor ends.
+// recordConfig saves an update's digest before any worker switches to it. It keeps the previous digest too, because
+// some workers may still serve that one when the supervisor exits.
 func (sv *Supervisor) recordConfig(u *Update) {
 	digests := []string{u.digest}
 	sv.mu.Lock()
@@ -184,7 +183,7 @@ func (sv *Supervisor) recordConfig(u *Update) {
 	sv.saveRecord(filepath.Join(sv.options.RunDir, configsFile), digests)
 }
 
-// errUnrecorded: no supervisor has recorded the configuration that a worker returned.
+// errUnrecorded means that no supervisor has recorded the configuration that a worker returned.
 var errUnrecorded = errors.New("run_dir has no record of the configuration")
 
 // checkRecorded returns errUnrecorded unless a supervisor sent this update to its workers.
@@ -199,9 +198,8 @@ func (sv *Supervisor) checkRecorded(u *Update) error {
 	return nil
 }
 
-// saveRecord replaces a file atomically. It does not wait for the disk, because no worker
-// survives a reboot. A failure stops no change: without the record, the next supervisor only
-// accepts less from the workers.
+// saveRecord replaces a file atomically. It does not sync, because no worker survives a reboot. A failure is only
+// logged, since without the record the next supervisor merely accepts less from the workers.
 func (sv *Supervisor) saveRecord(path string, record any) {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path))
 	if err == nil {
@@ -217,8 +215,7 @@ func (sv *Supervisor) saveRecord(path string, record any) {
 	}
 }
 
-// readRecord reads a file of saveRecord. A crash of the host may have truncated it; then it
-// counts as missing.
+// readRecord reads a file written by saveRecord. A file that was truncated by a host crash counts as missing.
 func readRecord(path string, record any) (found bool, err error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {

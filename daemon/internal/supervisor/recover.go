@@ -15,16 +15,16 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/listen"
 )
 
-// Adopted workers return the configuration and the listening sockets. Every worker has
-// both, so one that responds is enough.
+// A new supervisor gets the configuration and the listening sockets back from the workers that it adopts. Every worker
+// has both, so one reply is enough.
 
-// errNoState: every worker of the set has exited, or does not return what the adoption needs.
+// errNoState means that every worker in the set has exited or fails to return what the adoption needs.
 var errNoState = errors.New("no worker returns its state")
 
-// recoverConfig returns the configuration of the worker with the highest generation,
-// because a committed one was persisted before. If that worker does not respond, another one
-// returns its own. nil: run_dir has no record of it, so no worker starts before the next Apply.
-// Every error is an errNoState.
+// recoverConfig fetches the configuration from the worker with the highest generation, since any committed generation
+// was persisted first. If that worker does not respond, it asks the next one. It returns nil without an error if
+// run_dir has no record of the configuration, and no worker is then started before the next Apply. Every error wraps
+// errNoState.
 func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) (*Update, error) {
 	byGeneration := slices.Clone(current)
 	slices.SortStableFunc(byGeneration, func(a, b foundWorker) int { return cmp.Compare(b.hello.Generation, a.hello.Generation) })
@@ -49,10 +49,11 @@ func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) 
 	}
 }
 
-// requestTries bounds the requests to workers that run but do not respond.
+// requestTries limits the retries for workers that are running but do not respond.
 const requestTries = 5
 
-// allGone waits a moment, because a process may exit shortly after its connection ends.
+// allGone reports whether all the workers have exited. It waits briefly, because a process may exit shortly after its
+// connection closes.
 func allGone(all []foundWorker) bool {
 	for _, w := range all {
 		select {
@@ -93,15 +94,15 @@ func (sv *Supervisor) requestConfig(ctx context.Context, w *worker, size int) (*
 	return u, nil
 }
 
-// recoverSockets fetches the listening sockets. Every worker has all of them, unless its
-// supervisor died while it sent them, so one response is enough. errNoState: there was none.
+// recoverSockets fetches the listening sockets from the workers. Every worker has all of them, unless its supervisor
+// died while sending them, so one response is enough. It returns errNoState if no worker responds.
 func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker) error {
 	have, seen := map[netip.AddrPort]map[int]int{}, map[uint64]bool{}
 	var errs []error
 	for _, w := range current {
 		sockets, err := fetchSockets(ctx, w.worker.conn)
 		for tries := 0; errors.Is(err, context.DeadlineExceeded) && len(errs) == len(current)-1 && tries < requestTries; tries++ {
-			sockets, err = fetchSockets(ctx, w.worker.conn) // a busy machine must not cost the last worker its connections
+			sockets, err = fetchSockets(ctx, w.worker.conn) // retry, so that a busy machine does not cost the last worker its connections
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("worker pid %d: %w", w.worker.pid, err))
@@ -136,9 +137,9 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	return nil
 }
 
-// countSlots returns the number of slots: those of the set, and those of a larger previous
-// set that were not closed yet. Workers have these sockets open, so the kernel still
-// assigns connections to them.
+// countSlots returns the number of slots, which is at least least. It is higher if the slots of a larger previous
+// worker set have not been closed yet. Workers still hold those sockets open, so the kernel still assigns connections
+// to them.
 func countSlots(have map[netip.AddrPort]map[int]int, least int) int {
 	slots := least
 	for _, fds := range have {

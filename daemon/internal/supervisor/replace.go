@@ -10,12 +10,12 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A configuration that is compiled into a program refers to the functions of that build, so no other build can run it.
-// An upgrade of such a program therefore replaces the supervisor first. Whenever a supervisor has adopted workers with
-// another text, its first Apply starts its own workers beside them and hands over. That one rule covers an upgrade, the
-// return to the old binary after a failure, and the start of another binary after a crash.
+// A configuration that is compiled into a program refers to functions in that build, so no other build can run it. An
+// upgrade of such a program therefore replaces the supervisor first. Whenever a supervisor has adopted workers that run
+// a different text, its first Apply starts its own workers alongside them and hands over. This one rule covers an
+// upgrade, the return to the old binary after a failure, and the start of another binary after a crash.
 
-// mustReplace reports whether the running workers must not get u. The caller holds mu.
+// mustReplace reports whether u needs new workers, instead of being sent to the running ones. The caller holds mu.
 func (sv *Supervisor) mustReplace(u *Update) bool {
 	switch old := sv.adopted; {
 	case sv.update != old: // this supervisor has configured them
@@ -31,7 +31,7 @@ func (sv *Supervisor) mustReplace(u *Update) bool {
 	}
 }
 
-// newOwnSet returns a set for the first configuration of this supervisor.
+// newOwnSet returns a worker set that runs this supervisor's own binary, for its first configuration.
 func (sv *Supervisor) newOwnSet(c *config.Config) (*workerSet, error) {
 	binary := sv.options.Binary
 	if sv.options.Compiled {

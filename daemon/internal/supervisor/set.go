@@ -18,29 +18,28 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// workerSet is the workers of one start or upgrade. Thread t of worker w has slot
-// w*threads+t.
+// workerSet is the group of workers created by one start or upgrade. Thread t of worker w owns slot w*threads+t.
 type workerSet struct {
 	number    int
 	processes int
 	threads   int
 	name      string   // argv[0]
 	binary    *os.File // kept open, so that a restart runs the same binary even if the file was replaced
-	cache     *os.File // memory of the cache; nil: each worker has its own
+	cache     *os.File // shared cache memory; if nil, each worker has its own
 	disks     []proxy.CacheDisk
-	limits    *os.File // memory of the limits; nil: each worker has its own
+	limits    *os.File // shared memory for rate limits; if nil, each worker has its own
 
 	positions []*position // Guarded by Supervisor.mu.
 }
 
 // position is the place of a worker in its set. A restart puts a new process into it.
 type position struct {
-	worker     *worker // nil: down
+	worker     *worker // nil while it is down
 	restarts   int
-	delay      time.Duration // before the next start; grows while starts fail
+	delay      time.Duration // wait before the next start; grows while starts fail
 	detail     string        // why it is down
 	restarting bool          // a replacement is being started
-	drained    time.Time     // an operator keeps it empty since then; zero: it is not drained
+	drained    time.Time     // when an operator drained it, which keeps it empty; zero if not drained
 }
 
 // vacant reports whether the position needs a new worker. The caller holds Supervisor.mu.
@@ -119,7 +118,7 @@ func (sv *Supervisor) start(ctx context.Context, set *workerSet, prepare func(*w
 	return nil
 }
 
-// firstOf prefers an error in the configuration, which all workers report alike.
+// firstOf returns the first error in errs. It prefers a configuration error, which all workers report alike.
 func firstOf(errs []error) error {
 	for _, err := range errs {
 		if isConfigError(err) {
@@ -134,7 +133,7 @@ func firstOf(errs []error) error {
 	return nil
 }
 
-// isConfigError reports whether the configuration caused an error, and not the worker.
+// isConfigError reports whether err was caused by the configuration rather than by the worker.
 func isConfigError(err error) bool {
 	var es config.Errors
 	return errors.As(err, &es)
@@ -225,8 +224,7 @@ func (sv *Supervisor) redirectLogs(ctx context.Context, w *worker) {
 	}
 }
 
-// restartMissing starts workers for vacant positions, whose workers ended before their set
-// served.
+// restartMissing starts workers for the vacant positions, whose workers exited before the set began serving.
 func (sv *Supervisor) restartMissing(set *workerSet) {
 	sv.mu.Lock()
 	var empty []int

@@ -12,9 +12,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// Shutdown drains all workers, until ctx ends or the configured drain timeout is over, then
-// ends them and closes all sockets. If ctx has already ended, it does not even wait for a
-// change in progress.
+// Shutdown drains all workers until ctx ends or the configured drain timeout passes. It then kills any that remain, and
+// closes all sockets. If ctx has already ended, it does not even wait for a change in progress.
 func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	err := sv.beginChange(ctx)
 	if errors.Is(err, ErrClosed) {
@@ -35,8 +34,8 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	if end, ok := ctx.Deadline(); ok {
 		timeout = max(0, min(timeout, time.Until(end)*7/8)) // the workers need the rest to write their logs and exit
 	}
-	// Workers accept the connections in their queues and close their duplicates. Then the
-	// supervisor has the last ones, and closing them rejects new connections.
+	// The workers accept the queued connections and close their duplicates of the sockets. The supervisor then holds
+	// the last descriptors, so closing those makes the kernel reject new connections.
 	sv.drain(leaving, timeout, 0)
 	sv.closeSockets()
 	sv.await(ctx, leaving, timeout+endGrace)
@@ -45,7 +44,7 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	return nil
 }
 
-// await waits for all workers to end, and kills the remaining ones after the timeout.
+// await waits for all workers to exit, and kills those that remain after the timeout.
 func (sv *Supervisor) await(ctx context.Context, workers []*worker, timeout time.Duration) {
 	over := time.After(timeout)
 	for _, w := range workers {
@@ -72,9 +71,8 @@ func (sv *Supervisor) closeSockets() {
 	sv.groups = nil
 }
 
-// Close disconnects from the workers, which continue to serve. It waits for a change in
-// progress, because otherwise only some workers would have it. After Shutdown it has no
-// effect.
+// Close disconnects from the workers, which continue to serve. It first waits for any change in progress, which would
+// otherwise reach only some workers. After Shutdown it has no effect.
 func (sv *Supervisor) Close() error {
 	sv.mu.Lock()
 	over := sv.closed
@@ -86,18 +84,18 @@ func (sv *Supervisor) Close() error {
 	sv.changing <- struct{}{}
 	defer sv.endChange()
 	sv.announceDetach() // from now on, a worker keeps its final counters for the next supervisor
-	sv.Stats()          // but it may crash before that one starts
+	sv.Stats()          // collect the counters now, in case a worker crashes before then
 	sv.saveStats()
 	sv.releaseAll()
 	sv.closeSockets()
 	return nil
 }
 
-// detachTimeout bounds the time by which a slow worker delays the next supervisor.
+// detachTimeout limits how long a slow worker can delay the next supervisor.
 const detachTimeout = time.Second
 
-// announceDetach keeps the workers from logging the end of their control connections as a fault. A
-// worker that misses the request, or whose version lacks it, only logs a warning.
+// announceDetach tells the workers that their control connections are about to close, so that they do not log it as a
+// fault. A worker that misses the request only logs a warning.
 func (sv *Supervisor) announceDetach() {
 	ctx, cancel := context.WithTimeout(sv.ctx, detachTimeout)
 	defer cancel()
@@ -109,8 +107,7 @@ func (sv *Supervisor) announceDetach() {
 	})
 }
 
-// releaseAll ends what belongs to the supervisor: goroutines, control connections and the
-// lock.
+// releaseAll releases the supervisor's own resources: its goroutines, the control connections and the lock.
 func (sv *Supervisor) releaseAll() {
 	sv.mu.Lock()
 	sv.end()

@@ -31,7 +31,8 @@ func (sv *Supervisor) runAssign() {
 	}
 }
 
-// Hold keeps the workers from accepting connections, which wait in the queues of the sockets, or ends that.
+// Hold(true) stops the workers from accepting connections, which then wait in the sockets' accept queues. Hold(false)
+// lets them accept again.
 func (sv *Supervisor) Hold(held bool) {
 	if sv.held.Swap(held) != held {
 		wake(sv.reassign)
@@ -55,14 +56,14 @@ func (sv *Supervisor) assignNow(ctx context.Context) {
 	}
 }
 
-// slotChange has the current and the wanted slots of one worker.
+// slotChange holds one worker's current and desired slots.
 type slotChange struct {
 	worker    *worker
 	had, want []control.SlotThread
 }
 
-// assignSlots changes the slots in an order that leaves every queue with a thread: first
-// the new threads accept, then steering changes, then the old threads stop.
+// assignSlots moves slots between threads in an order that never leaves an accept queue unattended. First the new
+// threads start accepting, then steering changes, and then the old threads stop.
 func (sv *Supervisor) assignSlots() {
 	changes, live := sv.slotChanges()
 	if !sv.applySlots(changes, func(o slotChange) []control.SlotThread { return union(o.had, o.want) }) {
@@ -71,7 +72,7 @@ func (sv *Supervisor) assignSlots() {
 	sv.steer(live)
 	sv.applySlots(changes, func(o slotChange) []control.SlotThread { return o.want })
 	sv.assignDatagrams()
-	wake(sv.changed) // no slot moves when the last thread stops, or the first one recovers
+	wake(sv.changed) // notify even if no slot moved, as when the last thread stops or the first recovers
 }
 
 // slotChanges compares the slots of the workers with the result of assign.
@@ -99,7 +100,7 @@ func (sv *Supervisor) slotChanges() ([]slotChange, []bool) {
 	return changes, d.live
 }
 
-// readiness returns that of each position; the caller holds Supervisor.mu.
+// readiness returns the readiness of the worker in each position. The caller holds Supervisor.mu.
 func (set *workerSet) readiness() []readiness {
 	all := make([]readiness, len(set.positions))
 	for i, s := range set.positions {
@@ -144,8 +145,7 @@ func (sv *Supervisor) applySlots(changes []slotChange, pick func(slotChange) []c
 	return err == nil
 }
 
-// steer updates the slots that take new connections, in the kernel and for the receivers of
-// Changed.
+// steer tells the kernel which slots take new connections, and signals Changed if they differ from before.
 func (sv *Supervisor) steer(live []bool) {
 	if live == nil {
 		return
@@ -154,8 +154,8 @@ func (sv *Supervisor) steer(live []bool) {
 	sv.mu.Lock()
 	moved := false
 	for _, g := range sv.groups {
-		// Sockets that are about to close belong to no slot. Until they are closed, the
-		// kernel's hash would select them.
+		// Sockets that are about to be closed belong to no slot. Mark them as not live, or the kernel's hash would
+		// select them until they are closed.
 		now := make([]bool, len(g.FDs))
 		copy(now, live)
 		isNew, byQueue := !slices.Equal(g.Live, now), g.ByQueue
@@ -189,7 +189,8 @@ func sameSlots(a, b []control.SlotThread) bool {
 	return true
 }
 
-// union keeps the current thread of a slot until the change is complete.
+// union returns the slots in want, plus those in had that want lacks, so that a slot keeps its current thread until the
+// change is complete.
 func union(had, want []control.SlotThread) []control.SlotThread {
 	out := slices.Clone(want)
 	for _, g := range had {

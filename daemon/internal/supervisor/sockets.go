@@ -24,7 +24,7 @@ func sendSockets(ctx context.Context, c *control.Conn, groups []*listen.Group) e
 	return nil
 }
 
-// closeSockets lets the worker close its duplicates.
+// closeSockets tells the worker to close its duplicates of the named sockets.
 func closeSockets(ctx context.Context, c *control.Conn, names []control.SocketName) error {
 	_, err := c.Quick(ctx, control.OpUnlisten, names, nil, nil)
 	return err
@@ -41,10 +41,10 @@ func sockets(groups []*listen.Group) (names []control.SocketName, fds []int) {
 	return names, fds
 }
 
-// fetchSockets returns duplicates of all listening sockets that a worker has. It omits other
-// descriptors, and sockets that the worker sends twice.
+// fetchSockets returns duplicates of all of a worker's listening sockets. It drops descriptors that are not such
+// sockets, and sockets that the worker sends twice.
 func fetchSockets(ctx context.Context, c *control.Conn) (map[control.SocketName]int, error) {
-	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // the worker decides when the list ends
+	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // the worker could otherwise make the list endless
 	defer cancel()
 	out, seen := map[control.SocketName]int{}, map[uint64]bool{}
 	for from := 0; ; {
@@ -74,8 +74,8 @@ func fetchSockets(ctx context.Context, c *control.Conn) (map[control.SocketName]
 	}
 }
 
-// isListener reports whether a supervisor opened a descriptor as a listening socket with this name.
-// It accepts a socket that has stopped, because the workers keep it, and runRepair restarts it.
+// isListener reports whether fd is a listening socket that a supervisor opened under this name. It also accepts a
+// socket that has been shut down, because the workers keep it and runRepair restarts it.
 func isListener(fd int, name control.SocketName) bool {
 	var st unix.Stat_t
 	if unix.Fstat(fd, &st) != nil || int(st.Uid) != os.Geteuid() || name.Slot < 0 || name.Slot >= control.MaxSlots {

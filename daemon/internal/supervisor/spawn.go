@@ -28,9 +28,9 @@ const fallbackUID = 65534
 // defaultUser runs the workers if the configuration names no user.
 const defaultUser = "lbd"
 
-// workerUser returns the user of the workers, and a line for the status if it is an unexpected one.
-// nil: the user of the supervisor. If root cannot change users, as in some containers, workers stay
-// root, unless the configuration names a user.
+// workerUser returns the user that workers run as, or nil for the supervisor's own user. note is a status line if the
+// result may be unexpected. If root cannot change users, as in some containers, workers stay root unless the
+// configuration names a user.
 func workerUser(name string, store privilege.User) (as *privilege.User, note string, err error) {
 	if uid := os.Geteuid(); uid != 0 {
 		return nil, fmt.Sprintf("workers run as uid %d, like lbd: without root, lbd cannot isolate them", uid), nil
@@ -53,11 +53,12 @@ func workerUser(name string, store privilege.User) (as *privilege.User, note str
 	return new(u.WithGroups(controlGroups...)), note, nil
 }
 
-// controlGroups can control lbd or read its store. Workers never get them, even if their user is a member.
+// controlGroups are the groups that can control lbd or read its store. Workers never get them, even if their user is a
+// member.
 var controlGroups = []string{"lbd-admin", "lbd-deploy", "lbd-store"}
 
-// AsWorker runs f with the rights that the running workers have. These differ from the rights of their user if that has
-// joined a group since they started.
+// AsWorker runs f with the permissions of the running workers. These differ from their user's current permissions if
+// the user has joined a group since they started.
 func (sv *Supervisor) AsWorker(f func() error) error {
 	sv.mu.Lock()
 	set := sv.current
@@ -73,13 +74,13 @@ func (sv *Supervisor) AsWorker(f func() error) error {
 	return privilege.As(as, f)
 }
 
-// Launch is what the workers of a binary need.
+// Launch describes how a binary's workers must be started.
 type Launch struct {
-	KeepEnv   bool          `json:"keep_env,omitempty"`   // they get the environment and the working directory of the supervisor
-	StartTime time.Duration `json:"start_time,omitempty"` // that the program's own code may take for a configuration
+	KeepEnv   bool          `json:"keep_env,omitempty"`   // workers inherit the supervisor's environment and working directory
+	StartTime time.Duration `json:"start_time,omitempty"` // extra time that the program's own code may need per configuration
 }
 
-// SetLaunch prepares an Upgrade to a binary with other needs.
+// SetLaunch replaces Options.Launch, in preparation for an Upgrade to a binary with different needs.
 func (sv *Supervisor) SetLaunch(l Launch) { sv.launching.Store(&l) }
 
 func (sv *Supervisor) launchSettings() *Launch {
@@ -124,9 +125,8 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	return w, nil
 }
 
-// command returns the command that runs a worker. It executes the binary by descriptor, so
-// that a set runs the same binary after the file was replaced, and the user of the workers
-// needs no access to its directory.
+// command returns the command that runs a worker. It executes the binary through a descriptor. A worker set therefore
+// keeps running the same binary after the file is replaced, and the workers' user needs no access to its directory.
 func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *os.File) *exec.Cmd {
 	args := slices.Concat([]string{set.name}, sv.options.Flags, []string{
 		"worker",
@@ -144,7 +144,7 @@ func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *
 	if set.cache != nil {
 		env = append(env, control.CacheVariable+"=1")
 	}
-	files := []*os.File{socket, set.binary, access, set.cache} // nil: closed
+	files := []*os.File{socket, set.binary, access, set.cache} // a nil entry is closed in the worker
 	if len(set.disks) > 0 {
 		env = append(env, control.DisksVariable+"="+describeDisks(set.disks))
 		for _, d := range set.disks {
@@ -164,8 +164,8 @@ func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *
 	}
 }
 
-// Variables that workers always inherit: those of the Go runtime, the libraries and the log, and those
-// that the operator sets for filters. The others may have secrets, such as the tokens of ACME hooks.
+// Workers always inherit these environment variables, which configure the Go runtime, libraries and logging, or which
+// the operator sets for filters. Other variables may hold secrets, such as the tokens for ACME hooks.
 var (
 	inheritedVariables = []string{
 		"GOGC", "GOMEMLIMIT", "GODEBUG", "GOTRACEBACK", "GORACE", "GOCOVERDIR", "TZ", "SSL_CERT_FILE", "SSL_CERT_DIR", "JOURNAL_STREAM",
@@ -173,14 +173,14 @@ var (
 	inheritedPrefixes = []string{"QUIC_GO_", "LBD_WORKER_"}
 )
 
-// isForSupervisor reports whether a variable is one by which systemd talks to its main process.
+// isForSupervisor reports whether systemd uses an environment variable to talk to its main process.
 func isForSupervisor(variable string) bool {
 	name, _, _ := strings.Cut(variable, "=")
 	return slices.Contains([]string{"NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "WATCHDOG_PID", "WATCHDOG_USEC"}, name)
 }
 
-// environment returns the variables that a worker inherits. It is never nil, for which os/exec
-// would pass all.
+// environment returns the variables that a worker inherits. The result is never nil, because os/exec would then pass
+// the whole environment.
 func environment() []string {
 	out := []string{}
 	for _, v := range os.Environ() {
@@ -196,8 +196,8 @@ func environment() []string {
 // controlSockets matches the control sockets of all workers in a run directory.
 const controlSockets = "worker-*-*.sock"
 
-// socketPath returns an unused path. An earlier worker of the position may still use its
-// socket, and later supervisors find it only by that.
+// socketPath returns an unused path for a control socket. An earlier worker in the same position may still be using its
+// socket, and later supervisors can find that worker only through it.
 func socketPath(dir string, set, index int) string {
 	path := filepath.Join(dir, fmt.Sprintf("worker-%d-%d.sock", set, index))
 	for n := 1; ; n++ {
@@ -226,11 +226,11 @@ func listenControl(path string) (*os.File, error) {
 	return l.File()
 }
 
-// startLogSize bounds the start log.
+// startLogSize is the size of the start log, in bytes.
 const startLogSize = 64 << 10
 
-// newStartLog returns the stderr of a starting worker: memory of a fixed size that the
-// supervisor reads if the start fails. With a pipe, the worker would die with its reader.
+// newStartLog returns the stderr for a starting worker. It is a fixed-size memory file, which the supervisor reads if
+// the start fails. A pipe would kill the worker when the reading supervisor exits.
 func newStartLog() (*os.File, error) {
 	fd, err := unix.MemfdCreate("lbd-worker-start", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -272,7 +272,7 @@ func raiseFiles() {
 	if have.Cur >= want {
 		return
 	}
-	// golang.org/x/sys/unix would restore the old limit in child processes.
+	// Use package syscall. With golang.org/x/sys/unix, child processes would get the old limit back.
 	if syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: want, Max: max(want, have.Max)}) != nil {
 		_ = syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: have.Max, Max: have.Max})
 	}
@@ -287,8 +287,8 @@ func openFiles() syscall.Rlimit {
 // spareFiles is the number of descriptors that a worker needs besides connections.
 const spareFiles = 1024
 
-// filesNote warns if descriptors run out before the connection limit. A connection may need
-// a second one, to a backend.
+// filesNote returns a warning if a worker would run out of descriptors before reaching its connection limit. Each
+// connection may need a second descriptor for its backend.
 func filesNote(connections int) string {
 	have := openFiles().Cur
 	if need := uint64(2*connections + spareFiles); have < need {

@@ -11,12 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// versionedState is the state that all workers must get. Its version shows which of them lack it, so that
-// a drain is confirmed only when it is in force. Supervisor.mu guards it.
+// versionedState is the state that all workers must receive. The version shows which workers are behind, so that a
+// drain is confirmed only once it is in force. Supervisor.mu guards it.
 type versionedState struct {
 	value    state.State
-	version  uint64        // 0: there is none yet
-	progress chan struct{} // closed and replaced when a worker has received a state or has ended
+	version  uint64        // 0 until the first state is set
+	progress chan struct{} // closed and replaced when a worker receives a state or exits
 }
 
 func (v *versionedState) set(s state.State) {
@@ -24,7 +24,7 @@ func (v *versionedState) set(s state.State) {
 	v.version++
 }
 
-// noteProgress lets AwaitState look again.
+// noteProgress wakes AwaitState to check again.
 func (v *versionedState) noteProgress() {
 	close(v.progress)
 	v.progress = make(chan struct{})
@@ -44,10 +44,9 @@ func (sv *Supervisor) SetState(s state.State) {
 	}
 }
 
-// AwaitState returns when every worker that may serve requests has the state of the last
-// SetState, or a later one. When ctx ends, it returns the workers that lack it, such as
-// "worker 1.0 (pid 4711)". A worker that exits no longer counts, and its replacement
-// has the state before it accepts connections.
+// AwaitState waits until every worker that may serve requests has the state from the last SetState, or a later one. If
+// ctx ends first, it returns the workers that are behind, such as "worker 1.0 (pid 4711)". A worker that exits no
+// longer counts, and its replacement receives the state before it accepts connections.
 func (sv *Supervisor) AwaitState(ctx context.Context) (lacking []string) {
 	sv.mu.Lock()
 	version := sv.state.version
@@ -70,8 +69,7 @@ func (sv *Supervisor) AwaitState(ctx context.Context) (lacking []string) {
 	}
 }
 
-// lackingState returns the workers with an earlier state than a version; the caller holds
-// mu.
+// lackingState returns the workers whose state is older than version. The caller holds mu.
 func (sv *Supervisor) lackingState(version uint64) (names []string) {
 	for _, w := range sv.allWorkers() {
 		if w.phase != starting && w.state < version && !w.gone() {
@@ -104,7 +102,7 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
 	state, version, has := sv.state.value, sv.state.version, w.state
 	if w.phase != draining {
-		state.Writers = nil // it may be older or newer than the configuration of the worker
+		state.Writers = nil // only for draining workers, since it may not match the worker's configuration
 	}
 	sv.mu.Unlock()
 	if has == version {
@@ -123,7 +121,7 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 // acceptTimeout bounds how long OpenListener waits for the workers to receive the state.
 const acceptTimeout = time.Second
 
-// acceptAgain waits until no worker rejects connections to a listener whose drain ends.
+// acceptAgain ends a listener's drain in the workers' state, and waits until no worker rejects its connections.
 func (sv *Supervisor) acceptAgain(ctx context.Context, name string) {
 	sv.mu.Lock()
 	s := sv.state.value

@@ -18,22 +18,23 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// maxRetired bounds the series of ended workers.
+// maxRetired limits how many series are kept for exited workers.
 const maxRetired = 20000
 
-// saveInterval bounds the counts that are lost if supervisor and worker crash together.
+// saveInterval is how often the counters are saved. It limits what is lost if the supervisor and a worker crash
+// together.
 const saveInterval = 10 * time.Second
 
-// nodeCounters has the counts that outlive a worker, so that no counter of the node falls when one ends.
+// nodeCounters holds the counts that outlive a worker, so that the node's counters never decrease when a worker exits.
 // Supervisor.mu guards it.
 type nodeCounters struct {
-	retired       stats.Stats         // sum of the ended workers
-	drained       []stats.WorkerDrain // of the last workers that have exited, oldest first
-	routes, hosts stats.Breakdown     // of all workers, including ended ones
+	retired       stats.Stats         // the sum over exited workers
+	drained       []stats.WorkerDrain // drain reports of recently exited workers, oldest first
+	routes, hosts stats.Breakdown     // the sum over all workers, including exited ones
 }
 
-// totals is the content of the file that preserves counters: those of ended workers, and
-// the last ones of each running worker.
+// totals is the content of the file that preserves counters for the next supervisor. It holds the sum for exited
+// workers, and the last report of each running worker.
 type totals struct {
 	Retired stats.Stats         `json:"retired"`
 	Live    map[int]stats.Stats `json:"live"` // by pid
@@ -42,13 +43,12 @@ type totals struct {
 	Hosts   stats.Breakdown     `json:"hosts,omitzero"`
 }
 
-// Stats returns the sum of the counters of all workers, including ended ones. Connections
-// may move from draining workers to the others meanwhile. It reads the draining workers first,
-// so that no connection is missing.
+// Stats returns the sum of all workers' counters, including those of exited workers. Connections may be moving from
+// draining workers to the others at the time, so it reads the draining workers first in order to miss none.
 func (sv *Supervisor) Stats() stats.Stats {
 	for _, some := range sv.drainingFirst() {
 		_ = each(some, func(w *worker) error {
-			if !sv.isUnresponsive(w) { // otherwise its last counters count
+			if !sv.isUnresponsive(w) { // otherwise its last reported counters are used
 				sv.pull(w)
 			}
 			return nil
@@ -59,12 +59,12 @@ func (sv *Supervisor) Stats() stats.Stats {
 	return stats
 }
 
-// LastStats returns the sum of the counters that the workers have reported last. It sends them no request.
+// LastStats is like Stats, but uses the workers' last reports instead of asking them.
 func (sv *Supervisor) LastStats() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	sum := newSum()
-	if all := sv.allWorkers(); len(all) > 0 { // growing to 10 000 backends would cost more than adding them
+	if all := sv.allWorkers(); len(all) > 0 { // preallocate, since growing to 10 000 backends would cost more than adding them
 		n := len(all[0].stats.Backends)
 		sum.backends, sum.stats.Backends = make(map[lb.BackendID]int, n), slices.Grow(sum.stats.Backends, n)
 	}
@@ -83,7 +83,7 @@ func (sv *Supervisor) LastStats() stats.Stats {
 	return sum.stats
 }
 
-// HasEjections reports whether LastStats has an ejected backend, without the cost of the sum.
+// HasEjections reports whether LastStats would show an ejected backend, without the cost of computing the sum.
 func (sv *Supervisor) HasEjections() bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -108,8 +108,9 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 	w.stats = s
 }
 
-// addNew adds the requests between two reports of a worker to those of the node, and returns the newer report. A sum of
-// the reports would fall whenever a worker removes a series, and its names would have no bound.
+// addNew adds to node the requests that a worker has handled between two reports, and returns the newer report. Simply
+// summing the reports would not work: the sum would decrease whenever a worker drops a series, and the number of names
+// would be unbounded.
 func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown {
 	if report.Total <= last.Total { // concurrent replies can overtake each other
 		return last
@@ -139,8 +140,8 @@ func (sv *Supervisor) FailedRequests() []stats.FailedRequest {
 	return stats.LastFailures(all, stats.MaxFailedRequests)
 }
 
-// Connections lists or closes the client connections of all workers. It begins with the draining ones, so that it misses no
-// connection that they hand over meanwhile, unless that is in transit.
+// Connections lists or closes the client connections of all workers. It starts with the draining workers, so it misses
+// a connection that is being handed over only if that is in transit.
 func (sv *Supervisor) Connections(q stats.ConnectionQuery) stats.Connections {
 	var mu sync.Mutex // guards all
 	all := stats.Connections{Limit: q.Limit, List: []stats.Connection{}}
@@ -195,8 +196,8 @@ func (sv *Supervisor) Clients() stats.Clients {
 	return stats.SumClients(all...)
 }
 
-// Served reports whether any worker got, within the given time, a response from a backend
-// that its health check expects (proxy.Proxy.Served). A worker that does not respond has none.
+// Served reports whether, within the given time, any worker got a response from the backend that its health check would
+// accept; see proxy.Proxy.Served. A worker that does not respond counts as having none.
 func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
 	var any atomic.Bool
 	_ = each(sv.connected(), func(w *worker) error {
@@ -258,8 +259,8 @@ func (sv *Supervisor) saveStats() {
 	}
 }
 
-// restoreStats loads the counters of an earlier supervisor. Workers that have ended since
-// then are retired, and the others report soon.
+// restoreStats loads the counters that an earlier supervisor saved. The counters of workers that have exited since then
+// are added to the retired sum, and the other workers will report soon.
 func (sv *Supervisor) restoreStats(all []foundWorker) {
 	text, err := os.ReadFile(sv.totalsPath())
 	if err != nil {
@@ -276,7 +277,7 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	for _, w := range all {
 		received := w.worker.stats
 		w.worker.stats = t.Live[w.worker.pid]
-		if w.worker.finalStats { // its drain has ended during the adoption
+		if w.worker.finalStats { // it finished draining during the adoption
 			sv.setStats(w.worker, received)
 		}
 		delete(t.Live, w.worker.pid)

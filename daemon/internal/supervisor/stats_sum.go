@@ -47,11 +47,12 @@ func (s *statsSum) sample(x stats.Sample) {
 	}
 	have := &s.stats.Samples[i]
 	if x.Shared {
-		have.Value = max(have.Value, x.Value) // one of them may be older
+		have.Value = max(have.Value, x.Value) // workers report the same shared value, but one report may be older
 		return
 	}
 	sameBound := func(a, b stats.Bucket) bool { return a.Le == b.Le }
-	if x.IsOwn() && !slices.EqualFunc(have.Buckets, x.Buckets, sameBound) { // the program has changed, and newer workers come later
+	// The program's buckets have changed; prefer the newer worker, which comes later.
+	if x.IsOwn() && !slices.EqualFunc(have.Buckets, x.Buckets, sameBound) {
 		*have = x
 		have.Buckets = slices.Clone(x.Buckets)
 		return
@@ -61,8 +62,8 @@ func (s *statsSum) sample(x stats.Sample) {
 	have.Buckets = addBuckets(have.Buckets, x.Buckets)
 }
 
-// addBuckets adds cumulative buckets with the same bounds. It drops those of a version with
-// other bounds; sum and count stay correct.
+// addBuckets adds the cumulative buckets b to a. If the bounds differ, as between versions, it ignores b. The
+// histogram's sum and count stay correct.
 func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 	if len(a) != len(b) {
 		return a
@@ -81,7 +82,7 @@ func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 func (s *statsSum) backend(b stats.BackendLoad) {
 	i, ok := s.backends[b.ID]
 	if !ok {
-		b.Serves = false // countWorker sets it, so that ended workers do not count
+		b.Serves = false // countWorker sets it, so that exited workers do not count
 		s.backends[b.ID] = len(s.stats.Backends)
 		s.stats.Backends = append(s.stats.Backends, b)
 		return
@@ -89,9 +90,8 @@ func (s *statsSum) backend(b stats.BackendLoad) {
 	s.stats.Backends[i].Add(b)
 }
 
-// countWorker adds a running worker to the number of workers that have its backends. Each
-// worker ejects backends for itself, so a backend gets no requests only if all of them
-// eject it.
+// countWorker counts a running worker in each of its backends' Workers and Ejecting. Each worker ejects backends
+// independently, so a backend gets no requests only if all workers eject it.
 func (s *statsSum) countWorker(o stats.Stats) {
 	for _, b := range o.Backends {
 		have := &s.stats.Backends[s.backends[b.ID]]
@@ -103,8 +103,8 @@ func (s *statsSum) countWorker(o stats.Stats) {
 	}
 }
 
-// retireInto adds the counters of an ended worker to those of earlier ones, without its
-// gauges and without values that the other workers still report.
+// retireInto adds an exited worker's counters to retired. It leaves out gauges, and shared values that the other
+// workers still report.
 func retireInto(retired *stats.Stats, last stats.Stats) {
 	s := newSum()
 	s.add(*retired)

@@ -40,67 +40,67 @@ import (
 type Options struct {
 	RunDir string // directory for sockets and the lock; created if missing
 
-	// DataDir is the directory for the list of the cache's disks. "": a disk is used even if it
-	// missed purges.
+	// DataDir is where the list of cache disks is kept. If it is empty, a disk is used even if it has missed purges.
 	DataDir string
 
-	// Binary is the binary whose "worker" command runs a worker: the path of lbd, resolved
-	// at its start.
+	// Binary is the path of lbd, resolved at startup. Its "worker" command runs a worker.
 	Binary  string
-	Version string // of this binary, for the log of the workers
+	Version string // this binary's version, for the workers' logs
 
-	Flags  []string // arguments of a worker before its command
-	Launch Launch   // until SetLaunch
+	Flags  []string // arguments that precede the "worker" command
+	Launch Launch   // applies until SetLaunch is called
 
 	// Compiled says that the configuration is part of this binary, see replace.go.
 	Compiled bool
 	// ReplaceAdopted lets the first Apply replace adopted workers even if they could run its configuration.
 	ReplaceAdopted bool
 
-	// Parse parses a configuration as the caller does. It reads the configuration of
-	// adopted workers.
+	// Parse parses a configuration the same way as the caller does. It is used for the configuration of adopted
+	// workers.
 	Parse func(file string, document []byte) (*config.Config, error)
 
-	// Tickets are the secrets for the keys of TLS session tickets; the first one encrypts.
-	// Clusters share them. None: a secret in the run directory.
+	// Tickets are the secrets from which TLS session ticket keys are derived. The first one is used to encrypt. The
+	// nodes of a cluster share them. If there are none, a secret in the run directory is used.
 	Tickets [][]byte
 
 	Log    *slog.Logger
-	Stderr *os.File // of the workers; nil: that of this process
-	Stdout *os.File // receives the access log "stdout"; nil: that of this process
+	Stderr *os.File // the workers' stderr; defaults to os.Stderr
+	Stdout *os.File // receives the access log if log.access is "stdout"; defaults to os.Stdout
 
-	// ReadyTimeout bounds how long a new worker set may take to become ready, besides config.BuildTime; 0: 15 s.
+	// ReadyTimeout limits how long a new worker set may take to become ready, on top of config.BuildTime. The default
+	// is 15 s.
 	ReadyTimeout time.Duration
 
-	Host func() listen.Host // nil: listen.ReadHost
+	Host func() listen.Host // defaults to listen.ReadHost
 }
 
 // Update is a configuration for all workers.
 type Update struct {
 	Generation uint64
-	File       string            // name of the document in messages
+	File       string            // what error messages call Document
 	Document   []byte            // every worker parses it with its own filters
 	Files      map[string][]byte // contents of the files that the document names
 	Config     *config.Config    // the parsed document
-	Drained    []string          // listeners that stay closed; open sockets stay open
-	State      state.State       // of the first workers, until SetState
+	Drained    []string          // listeners whose sockets Apply must not open; it does not close them
+	State      state.State       // the state for the first workers, until SetState replaces it
 
 	// Persist, if set, is called after every worker has built the configuration, and before
 	// any worker switches to it. An error leaves everything unchanged.
 	Persist func() error
-	// Rehearsal discards the configuration when the workers have built it. New addresses are bound, but get no connections.
+	// Rehearsal makes the workers discard the configuration after building it. New addresses are bound, but accept no
+	// connections.
 	Rehearsal bool
 	// Built, if set, receives the result of each worker. Calls may be concurrent.
 	Built func(worker string, pid int, took time.Duration, err error)
-	// BeforeAccept, if set, is called when the first workers run the configuration, and before they accept
-	// connections. Adopted workers already do, so they cause no call.
+	// BeforeAccept, if set, is called after the first workers have switched to the configuration and before they accept
+	// connections. It is not called for adopted workers, which accept already.
 	BeforeAccept func()
 	// FullState, if set, replaces State for workers that take over from adopted ones. It is called after Persist.
 	FullState func() state.State
 
 	folders *folders.Policy
 	packed  control.PackedConfig
-	digest  string // identifies it in configsFile
+	digest  string // identifies the update in configsFile
 }
 
 // ErrClosed is returned by calls after Close or Shutdown.
@@ -117,41 +117,41 @@ type Supervisor struct {
 	end     context.CancelFunc
 	work    sync.WaitGroup
 
-	changing       chan struct{}          // locked by a change of workers, sockets or configuration
+	changing       chan struct{}          // semaphore held during a change of workers, sockets or configuration
 	held           atomic.Bool            // see Hold
-	launching      atomic.Pointer[Launch] // nil: Options.Launch
-	reassign       chan struct{}          // slots may need another assignment
-	assignRequests chan chan struct{}     // the same; the channel is closed after the assignment
+	launching      atomic.Pointer[Launch] // overrides Options.Launch if set
+	reassign       chan struct{}          // signals runAssign that slots may need reassigning
+	assignRequests chan chan struct{}     // like reassign, but the sent channel is closed when done
 	changed        chan struct{}
 	requested      chan struct{} // see CertificateRequested
 	banReports     chan stats.BanReport
 	events         chan lb.Event
 
-	datagrams []*datagramBind // used by runAssign; before that, by the adoption
+	datagrams []*datagramBind // owned by runAssign, once the adoption is complete
 	host      hostCache       // used by runAssign
 
-	saving sync.Mutex // locked while the file of counters or the record of a drain is written
+	saving sync.Mutex // held while the counters file or a drain record is written
 
 	mu           sync.Mutex // guards the fields below and those of workers
 	closed       bool
 	groups       []*listen.Group
-	slots        int // of every group
-	heartbeatFD  int // descriptor of the heartbeat array; 0: none
+	slots        int // the number of sockets in each group
+	heartbeatFD  int // descriptor of the heartbeat array, or 0
 	update       *Update
 	adopted      *Update
 	current      *workerSet
-	draining     []*worker // they drain, or are about to
+	draining     []*worker // workers that are draining or about to drain
 	state        versionedState
 	counters     nodeCounters
 	notes        map[string]string
-	access       *os.File // nil: no access log
+	access       *os.File // nil without an access log
 	accessName   string
-	accessErr    error    // why access is /dev/null instead of that file
-	cache        *os.File // memory of the cache, for new workers; nil: none yet
-	limits       *os.File // memory of the limits, for new workers; nil: none yet
+	accessErr    error    // why access is /dev/null instead of accessName
+	cache        *os.File // shared cache memory for new workers; nil until created
+	limits       *os.File // shared rate limit memory for new workers; nil until created
 	folders      folderState
 	lastSet      int
-	dropped      uint64 // events that found a full queue
+	dropped      uint64 // events dropped because the queue was full
 	user         string
 	locality     bool                    // workers.locality
 	certificates fairshare.Queue[string] // see CertificateRequests
@@ -232,8 +232,7 @@ func (sv *Supervisor) run(what func()) {
 	}
 }
 
-// wake sends a token without blocking. Its receiver checks everything, so one token is
-// enough.
+// wake signals c without blocking. The receiver rechecks everything, so one pending signal is enough.
 func wake(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -261,16 +260,16 @@ func (sv *Supervisor) beginChange(ctx context.Context) error {
 
 func (sv *Supervisor) endChange() { <-sv.changing }
 
-// Adopted returns the configuration of the adopted workers; nil: there were none, or run_dir
-// has no record of it. Its Config is nil if this binary cannot parse it.
+// Adopted returns the adopted workers' configuration. It returns nil if no workers were adopted, or if run_dir has no
+// record of their configuration. The result's Config is nil if this binary cannot parse it.
 func (sv *Supervisor) Adopted() *Update {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	return sv.adopted
 }
 
-// Workers returns the worker processes: those of the current set by position, then those
-// that drain.
+// Workers returns the worker processes. The current set comes first, in position order, followed by the draining
+// workers.
 func (sv *Supervisor) Workers() []api.Worker {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -333,7 +332,7 @@ func (sv *Supervisor) Notes() []string {
 	return out
 }
 
-// note sets the status line of a subject; "" removes it.
+// note sets the status line for a subject. An empty line removes it.
 func (sv *Supervisor) note(about, line string) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -347,8 +346,7 @@ func (sv *Supervisor) note(about, line string) {
 	}
 }
 
-// Changed receives a token after a change of Sockets or Workers. Several changes may share
-// a token.
+// Changed signals a change of Sockets or Workers. Several changes may share one signal.
 func (sv *Supervisor) Changed() <-chan struct{} { return sv.changed }
 
 // Events returns events about workers: worker.start, worker.adopt, worker.exit,
@@ -356,7 +354,7 @@ func (sv *Supervisor) Changed() <-chan struct{} { return sv.changed }
 // workers.evict, workers.upgrade, workers.upgrade-failed. A full queue drops events.
 func (sv *Supervisor) Events() <-chan lb.Event { return sv.events }
 
-// BanReports returns what the workers report for the rules of protect.ban. If the reader is slow, some are missing.
+// BanReports delivers the workers' reports for the rules in protect.ban. Reports are dropped if the reader is slow.
 func (sv *Supervisor) BanReports() <-chan stats.BanReport { return sv.banReports }
 
 func (sv *Supervisor) event(kind string, w *worker, detail string) {
@@ -389,7 +387,8 @@ func (sv *Supervisor) userName() string {
 
 func (sv *Supervisor) drainTimeout() time.Duration { return sv.drainSettings().Timeout }
 
-// drainSettings lets no worker linger if the configuration is unknown.
+// drainSettings returns the running configuration's drain settings. If that is unknown, it returns a 30 s timeout
+// without lingering.
 func (sv *Supervisor) drainSettings() config.DrainSettings {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -399,7 +398,7 @@ func (sv *Supervisor) drainSettings() config.DrainSettings {
 	return config.DrainSettings{Timeout: 30 * time.Second}
 }
 
-// threads resolves "auto": the CPUs are divided among the processes.
+// threads returns the number of threads per worker. For "auto" (0) it divides the CPUs among the processes.
 func threads(configured, processes int) int {
 	if configured > 0 {
 		return configured

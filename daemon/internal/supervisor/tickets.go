@@ -26,10 +26,9 @@ type ticketKey = []byte
 
 const ticketHour = int64(time.Hour / time.Second)
 
-// ticketKeys returns the keys for a time: the first one encrypts, all decrypt. Each secret
-// yields the key of the current hour, of the previous one for recent tickets, and of the
-// next one for tickets of nodes with a fast clock. There are several secrets during a
-// rotation of the cluster's key; the first one encrypts.
+// ticketKeys returns the session ticket keys for a time. The first key encrypts, and all of them decrypt. Each secret
+// yields three keys: for the current hour, for the previous hour (recent tickets), and for the next hour (tickets from
+// nodes with a fast clock). There are several secrets while the cluster key is being rotated.
 func ticketKeys(secrets [][]byte, now time.Time) []ticketKey {
 	hour := now.Unix() / ticketHour
 	var keys []ticketKey
@@ -45,8 +44,8 @@ func ticketKeys(secrets [][]byte, now time.Time) []ticketKey {
 	return keys
 }
 
-// ticketFile has the secret of a node without a cluster. It is in run_dir, so it outlives
-// workers and supervisors, but no reboot if run_dir is in memory.
+// ticketFile holds the secret of a standalone node. It is in run_dir, so it outlives workers and supervisors, but does
+// not survive a reboot if run_dir is in memory.
 const ticketFile = "tickets.key"
 
 // ownSecret reads the secret, or creates it.
@@ -96,7 +95,7 @@ func (sv *Supervisor) SetTickets(secrets [][]byte) {
 		w.tickets = 0
 	}
 	sv.mu.Unlock()
-	_ = each(all, func(w *worker) error { return sv.sendTickets(sv.ctx, w, w.conn) }) // the next tick repeats it
+	_ = each(all, func(w *worker) error { return sv.sendTickets(sv.ctx, w, w.conn) }) // the next tick retries after a failure
 }
 
 // sendTickets sends the keys to a worker, unless it has them.

@@ -79,8 +79,8 @@ func (sv *Supervisor) startConfigured(ctx context.Context, set *workerSet, group
 	return sv.start(ready, set, func(w *worker) error { return sv.configure(ready, w, groups, u) })
 }
 
-// nextSetNumber returns the number of the next set. The names of control sockets keep it
-// beyond the life of this process.
+// nextSetNumber returns the number for the next worker set. The numbering survives a supervisor restart through the
+// names of the control sockets.
 func (sv *Supervisor) nextSetNumber() int {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -88,8 +88,8 @@ func (sv *Supervisor) nextSetNumber() int {
 	return sv.lastSet
 }
 
-// handOver switches the sets: the new one accepts, then the old one stops and drains. Every
-// slot has a thread at any time. It calls switched with mu held, at the moment at which set becomes the current one.
+// handOver switches from old to set. The new workers start accepting before the old ones stop and drain, so every slot
+// always has a thread. switched is called with mu held, at the moment when set becomes current.
 func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Update, switched func()) error {
 	sv.mu.Lock()
 	slots := sv.slots
@@ -125,7 +125,7 @@ func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Upda
 	return nil
 }
 
-// markDraining moves the workers of a set to the draining ones; the caller holds mu.
+// markDraining moves a set's workers to sv.draining, and returns them. The caller holds mu.
 func (sv *Supervisor) markDraining(set *workerSet) []*worker {
 	var out []*worker
 	for _, s := range set.positions {
@@ -163,8 +163,8 @@ func (sv *Supervisor) removeSlots() {
 	}
 }
 
-// After an upgrade to a smaller set, the extra slots are served until their queues are
-// empty, within this limit.
+// After an upgrade to a smaller worker set, the surplus slots are served until their queues are empty, but at most for
+// removeSlotsTimeout.
 const (
 	removeSlotsTick    = 100 * time.Millisecond
 	removeSlotsTimeout = 10 * time.Second
@@ -207,7 +207,7 @@ func (sv *Supervisor) runRemoveSlots(set *workerSet) {
 	wake(sv.changed)
 }
 
-// queuesEmpty reports whether no connection waits in the slots from one on.
+// queuesEmpty reports whether the accept queues of slot from and all higher slots are empty.
 func (sv *Supervisor) queuesEmpty(from int) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

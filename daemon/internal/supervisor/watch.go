@@ -14,29 +14,28 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Limits for unresponsive workers. If a worker does not respond for a second, others accept
-// in its place. If it does not recover, it is killed and replaced. If only one thread
-// hangs, the worker drains first.
+// These limits apply to unresponsive workers. If a worker does not respond for a second, other workers accept on its
+// slots. If it does not recover, it is killed and replaced. If only one thread hangs, the worker is drained first.
 const (
 	pingInterval     = 500 * time.Millisecond
-	idleInterval     = 2 * time.Second // between the pings of a worker without traffic
+	idleInterval     = 2 * time.Second // ping interval for a worker without traffic
 	pingTimeout      = time.Second
-	threadTimeout    = 1500 * time.Millisecond // beyond the planned end of a sleep
+	threadTimeout    = 1500 * time.Millisecond // how long an event loop may overrun its planned sleep
 	stuckTimeout     = 30 * time.Second
 	statsInterval    = 2 * time.Second
-	idlePullInterval = time.Minute // for a worker without connections and without an event since the last pull
+	idlePullInterval = time.Minute // stats interval for a worker with no connections and no activity
 )
 
-// Delays of restarts. The first restart of a position has none, and each further one waits
-// longer, until a worker has run for stableUptime.
+// Restarts back off. A position's first restart is immediate, and each further one waits longer, until a worker has run
+// for stableUptime.
 const (
 	firstDelay   = 100 * time.Millisecond
 	maxDelay     = 10 * time.Second
 	stableUptime = 10 * time.Second // uptime that resets the delay
-	exitTimeout  = time.Second      // from the end of a control connection to that of its process
+	exitTimeout  = time.Second      // wait for a process to exit after its control connection closes
 )
 
-// runWatch waits for the end of one process.
+// runWatch waits for a worker process to exit, and then cleans up.
 func (sv *Supervisor) runWatch(w *worker) {
 	w.exitStatus = w.wait()
 	if w.startLog != nil {
@@ -53,8 +52,7 @@ func (sv *Supervisor) runWatch(w *worker) {
 	}
 }
 
-// handleExit removes an ended process from all state, and restarts its position if
-// necessary.
+// handleExit removes an exited worker from all state, and restarts its position if necessary.
 func (sv *Supervisor) handleExit(w *worker) {
 	sv.awaitFinalStats(w)
 	sv.mu.Lock()
@@ -135,8 +133,8 @@ func (sv *Supervisor) receiveFinalStats(w *worker, msg control.Message) {
 	w.finalStats = true
 }
 
-// ensureRestart starts a restart of a position, unless one is running. It may be called
-// repeatedly.
+// ensureRestart starts restarting a position, unless that is already in progress. lived is how long the previous worker
+// ran.
 func (sv *Supervisor) ensureRestart(set *workerSet, index int, lived time.Duration) {
 	sv.mu.Lock()
 	s := set.positions[index]
@@ -151,9 +149,8 @@ func (sv *Supervisor) ensureRestart(set *workerSet, index int, lived time.Durati
 	}
 }
 
-// runRestart starts a worker for a position, with increasing delays while that fails. It
-// ends when the position is taken or its set is replaced. It checks once more before it
-// ends, because the new worker may exit at any time.
+// runRestart starts a worker for a position, and retries with increasing delays. It returns when the position is filled
+// or its set is replaced. It checks the position again after each attempt, because the new worker may exit at any time.
 func (sv *Supervisor) runRestart(set *workerSet, index int) {
 	sv.mu.Lock()
 	s := set.positions[index]
@@ -181,7 +178,7 @@ func (sv *Supervisor) runRestart(set *workerSet, index int) {
 			wake(sv.changed)
 		}
 		if !empty {
-			return // the end of the new worker starts another restart
+			return // if the new worker exits, handleExit starts another restart
 		}
 	}
 }
@@ -189,7 +186,7 @@ func (sv *Supervisor) runRestart(set *workerSet, index int) {
 // restart makes one attempt, if the position is still vacant.
 func (sv *Supervisor) restart(set *workerSet, index int) error {
 	if sv.beginChange(sv.ctx) != nil {
-		return nil // the supervisor ends
+		return nil // the supervisor is stopping
 	}
 	defer sv.endChange()
 	sv.mu.Lock()
@@ -220,15 +217,15 @@ func (sv *Supervisor) restart(set *workerSet, index int) error {
 	return nil
 }
 
-// watch pings a worker and sends it every new state, until it has ended.
+// watch pings a worker and sends it every new state, until it exits.
 func (sv *Supervisor) watch(w *worker) {
 	sv.run(func() { sv.runPing(w) })
 	sv.run(func() { sv.runState(w) })
 }
 
-// runPing pings a worker until it has ended.
+// runPing pings a worker and periodically pulls its counters, until it exits.
 func (sv *Supervisor) runPing(w *worker) {
-	var last, next time.Time // of the pulls
+	var last, next time.Time // when the counters were last pulled, and when they may be next
 	for interval := pingInterval; ; {
 		select {
 		case <-pace.After(interval):
@@ -250,10 +247,9 @@ func (sv *Supervisor) runPing(w *worker) {
 	}
 }
 
-// pullPause returns the time between two pulls of a worker's counters; took is the duration
-// of the last pull. The counters of 10 000 backends have megabytes, so the pause grows with
-// the duration: pulls take about 1 % of the time, or 10 % while the worker drains, because
-// its counters then show the progress.
+// pullPause returns the pause before the next pull of a worker's counters. took is how long the last pull took. The
+// counters for 10 000 backends run to megabytes, so the pause grows with took. Pulls use about 1 % of the time, or 10 %
+// while the worker drains, because its counters then show the progress.
 func pullPause(took time.Duration, drains bool) time.Duration {
 	if drains {
 		return min(10*took, statsInterval)
@@ -267,8 +263,8 @@ func (sv *Supervisor) hasConnections(w *worker) bool {
 	return w.stats.Connections > 0
 }
 
-// isHandingOver reports whether a worker drains and does not only linger. Its counters are read more often, to
-// show progress.
+// isHandingOver reports whether a worker is draining and not merely lingering. Its counters are then read more often,
+// to show progress.
 func (sv *Supervisor) isHandingOver(w *worker) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -281,8 +277,8 @@ func (sv *Supervisor) isDrainingWorker(w *worker) bool {
 	return w.phase == draining
 }
 
-// ping checks a worker, and returns for how long it has been idle; 0: it needs frequent pings. Handshakes that
-// need a certificate on demand wait for a ping.
+// ping checks a worker, and returns how long it has been idle, or 0 if it needs frequent pings. It always does with
+// on-demand certificates, because a handshake that needs one waits until a ping collects the request.
 func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	ctx, cancel := context.WithTimeout(sv.ctx, pingTimeout)
 	defer cancel()
@@ -302,7 +298,7 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	if len(p.Offenders)+len(p.Active) > 0 {
 		select {
 		case sv.banReports <- p.BanReport:
-		default: // the worker reports them again after their next offence
+		default: // the worker reports these clients again after their next offence
 		}
 	}
 	sv.mu.Lock()
@@ -323,10 +319,10 @@ func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	return idle
 }
 
-// maxCertificateRequests bounds the domains that wait for a call of CertificateRequests.
+// maxCertificateRequests limits how many domains can queue for CertificateRequests.
 const maxCertificateRequests = 1000
 
-// CertificateRequested receives a token when CertificateRequests has new domains.
+// CertificateRequested signals that CertificateRequests has new domains.
 func (sv *Supervisor) CertificateRequested() <-chan struct{} { return sv.requested }
 
 // CertificateRequests returns the domains without a certificate that clients of any worker have
@@ -344,8 +340,8 @@ func (sv *Supervisor) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// exitsSoon reports whether a worker with a broken connection ends. A killed process closes
-// its sockets before it ends. A process that continues is beyond the supervisor's control.
+// exitsSoon reports whether a worker whose connection has broken exits within exitTimeout. A killed process closes its
+// sockets shortly before it exits. A process that keeps running is beyond the supervisor's control.
 func (w *worker) exitsSoon() bool {
 	select {
 	case <-w.exited:
@@ -355,9 +351,9 @@ func (w *worker) exitsSoon() bool {
 	}
 }
 
-// stuckThreads derives from the time since each event loop last ran, in ms, which ones are
-// stuck, and whether one hangs permanently, so that only the end of the process closes its
-// connections. A pause of the whole machine looks the same, but only once.
+// stuckThreads reports which threads are stuck, given the time in ms since each event loop last ran. hangs is true if
+// one seems stuck for good, so that only ending the process would close its connections. This requires two pings in a
+// row, because a pause of the whole machine looks the same once.
 func stuckThreads(ages []int64, before []bool) (stuck []bool, hangs bool) {
 	stuck = make([]bool, len(ages))
 	for i, ms := range ages {
@@ -392,7 +388,7 @@ func (sv *Supervisor) noteResponse(w *worker, stuck []bool) {
 	wake(sv.reassign)
 }
 
-// equalStuck treats a thread that is not listed as running.
+// equalStuck compares two lists of stuck threads. A thread that is missing from a list counts as running.
 func equalStuck(a, b []bool) bool {
 	for i := range max(len(a), len(b)) {
 		if (i < len(a) && a[i]) != (i < len(b) && b[i]) {
@@ -402,8 +398,7 @@ func equalStuck(a, b []bool) bool {
 	return true
 }
 
-// noteUnresponsive records a failed ping. While the supervisor itself ends, a failure means
-// nothing.
+// noteUnresponsive records a failed ping. It ignores failures while the supervisor itself is stopping.
 func (sv *Supervisor) noteUnresponsive(w *worker, err error) {
 	if sv.ctx.Err() != nil {
 		return
@@ -464,7 +459,7 @@ func (sv *Supervisor) pull(w *worker) {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if !w.finalStats { // they can overtake an earlier reply
+	if !w.finalStats { // the final counters can overtake this earlier reply
 		sv.setStats(w, s)
 	}
 }

@@ -11,16 +11,17 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
-// basePercent is the GOGC of a worker. Requests allocate nothing, and the garbage of TLS handshakes should not double
-// an idle heap.
+// basePercent is a worker's GOGC. It can be low because requests allocate nothing, and it keeps the garbage from TLS
+// handshakes from doubling an idle heap.
 const basePercent = 50
 
-// garbageH3 is how many bytes a worker with HTTP/3 may allocate between two garbage collections, at
-// least. quic-go allocates for every request and handshake, unlike the rest of the proxy. With a
-// small heap, the collector would run many times per second.
+// garbageH3 is the minimum number of bytes that a worker with HTTP/3 may allocate between two garbage collections.
+// Unlike the rest of the proxy, quic-go allocates for every request and handshake. With a small heap, the collector
+// would otherwise run many times per second.
 const garbageH3 = 32 << 20
 
-// collectorInterval is how often the garbage collector follows a server that starts or has HTTP/3.
+// collectorInterval is how often the garbage collector's settings are updated while the server is starting or serves
+// HTTP/3.
 const collectorInterval = 250 * time.Millisecond
 
 // memoryUser is a Server whose needs set the pace of the garbage collector; see proxy.Proxy.
@@ -31,8 +32,9 @@ type memoryUser interface {
 
 var _ memoryUser = (*proxy.Proxy)(nil)
 
-// paceCollector runs until ctx ends. It makes the garbage collector work harder before the server rejects requests at
-// its limit. With HTTP/3 it raises GOGC while the heap is small, unless the operator has set GOGC.
+// paceCollector tunes the garbage collector until ctx ends. It sets Go's memory limit below the server's, so that the
+// collector works harder before the server starts rejecting requests. With HTTP/3 it raises GOGC while the heap is
+// small, unless the operator has set GOGC.
 func paceCollector(ctx context.Context, s memoryUser) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	limit, percent, fixed := int64(0), basePercent, os.Getenv("GOGC") != ""
@@ -62,8 +64,8 @@ func paceCollector(ctx context.Context, s memoryUser) {
 	}
 }
 
-// garbagePercent returns garbageH3 as a share of the live heap. It is rounded, because each change
-// stops all threads.
+// garbagePercent returns garbageH3 as a percentage of the live heap. It rounds the heap size, because each change of
+// GOGC stops all threads.
 func garbagePercent(live uint64) int {
 	const step = 4 << 20
 	return int(100 * garbageH3 / (live/step*step + step))

@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// confine restricts the files and system calls of this process, before it reads any traffic. If the
-// host lacks one of the two mechanisms, the other one still applies.
+// confine restricts this process's file access (Landlock) and system calls (seccomp), before it reads any traffic. If
+// the host lacks one of the two mechanisms, the other still applies.
 func confine(g Grants) error {
-	if len(g.Exec) > 0 { // lbd has marked its own descriptors, but not those that it has inherited from a shell
+	if len(g.Exec) > 0 { // lbd's own descriptors are close-on-exec, but those inherited from a shell may not be
 		_ = unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)
 	}
 	resolver := saveResolver(hostsFile, resolverFile)
@@ -27,7 +27,7 @@ func confine(g Grants) error {
 	if err != nil {
 		err = fmt.Errorf("landlock: %w", err)
 	} else if r := net.DefaultResolver; r.Dial == nil {
-		r.PreferGo, r.Dial = true, resolver.dial // the resolver of the C library could not load its modules
+		r.PreferGo, r.Dial = true, resolver.dial // the C library's resolver would be unable to load its modules
 	}
 	return errors.Join(err, restrictCalls(g))
 }
@@ -63,8 +63,8 @@ const (
 	seccompArg2   = 32
 )
 
-// Results of the filter. A rejected call fails instead of ending the process, because a
-// library may only probe for a feature.
+// These are the filter's verdicts. A rejected call returns an error instead of killing the process, because a library
+// may only be probing for a feature.
 const (
 	allowCall  = unix.SECCOMP_RET_ALLOW
 	rejectCall = unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)
@@ -78,7 +78,7 @@ func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 	on := func(call uint32, then ...unix.SockFilter) {
 		p = append(append(p, jump(unix.BPF_JEQ, call, 0, len(then))), then...)
 	}
-	if len(g.Exec) > 0 { // programs inherit the filter, and no list of permitted calls fits them all
+	if len(g.Exec) > 0 { // child programs inherit the filter, and no allow list suits them all
 		on(unix.SYS_SETSOCKOPT, socketOptions()...)
 		return append(p, result(allowCall))
 	}
@@ -86,7 +86,7 @@ func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 		on(call, result(allowCall))
 	}
 	on(unix.SYS_CLONE, load(seccompArg0), jump(unix.BPF_JSET, unix.CLONE_THREAD, 0, 1), result(allowCall), result(rejectCall))
-	on(unix.SYS_CLONE3, result(hideCall)) // its flags are in memory; C libraries fall back to clone
+	on(unix.SYS_CLONE3, result(hideCall)) // the filter cannot read its flags; C libraries fall back on clone
 	only := func(values ...uint32) []unix.SockFilter {
 		return byArgument(seccompArg0, values, allowCall, rejectCall)
 	}
@@ -129,8 +129,8 @@ var (
 	permittedIoctls = []uint32{unix.SIOCINQ, unix.SIOCOUTQ, unix.SIOCOUTQNSD, unix.TCGETS, unix.TIOCGWINSZ}
 )
 
-// rejectedOptions are the socket options with which a listening socket drops connections. All
-// workers share these sockets, so the effect would outlast the worker.
+// rejectedOptions are the socket options that could make a listening socket drop connections. All workers share these
+// sockets, so the effect would outlast the worker that set it.
 var rejectedOptions = []struct {
 	level uint32
 	names []uint32
@@ -150,7 +150,7 @@ const (
 	tcpAOInfo   = 40
 )
 
-// byArgument returns instructions whose result depends on whether an argument has one of the values.
+// byArgument returns instructions that yield listed if the argument at offset equals one of values, and other if not.
 func byArgument(offset uint32, values []uint32, listed, other uint32) []unix.SockFilter {
 	p := []unix.SockFilter{load(offset)}
 	for i, v := range values {
@@ -163,7 +163,7 @@ func load(offset uint32) unix.SockFilter {
 	return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offset}
 }
 
-// jump skips one number of instructions if the test is true, and another one if it is false.
+// jump returns an instruction that skips ifTrue instructions if the test succeeds, and ifFalse otherwise.
 func jump(test uint16, value uint32, ifTrue, ifFalse int) unix.SockFilter {
 	return unix.SockFilter{Code: unix.BPF_JMP | test | unix.BPF_K, K: value, Jt: uint8(ifTrue), Jf: uint8(ifFalse)}
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// openCrashLog lets the runtime also write crashes to the start log: memory of a fixed size
-// that the supervisor reads after the end of the process. It returns the descriptor, by
-// which a later supervisor can open it; 0: there is none.
+// openCrashLog makes the runtime also write crash output to the start log, a fixed-size memory file that the supervisor
+// reads after the process has exited. It returns a descriptor through which a later supervisor can open the log, or 0
+// on failure.
 func openCrashLog() int {
 	fd, err := unix.FcntlInt(os.Stderr.Fd(), unix.F_DUPFD_CLOEXEC, 10)
 	if err != nil {

@@ -12,11 +12,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// datagramGroup has the UDP sockets that the proxy reads for one address.
+// datagramGroup holds the UDP sockets that the proxy reads for one address.
 type datagramGroup struct {
 	control.DatagramSockets
-	fds      []int // they belong to the proxy
-	steering []int // none: the kernel's hash selects the socket
+	fds      []int // owned by the proxy
+	steering []int // descriptors for BPF steering; if empty, the kernel's hash selects the socket
 }
 
 // setDatagrams replaces the UDP sockets of an address. Connections on the old ones drain.
@@ -58,7 +58,7 @@ func (p *process) setDatagrams(m control.Message) error {
 	return errors.Join(errs...)
 }
 
-// steering returns the descriptors of the steering for the next supervisor.
+// steering returns duplicates of an address's steering descriptors, for the next supervisor.
 func (p *process) steering(m control.Message) ([]int, error) {
 	var bind netip.AddrPort
 	if err := json.Unmarshal(m.Body, &bind); err != nil {

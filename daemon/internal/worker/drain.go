@@ -15,7 +15,8 @@ func (p *process) drainOn(r control.DrainRequest) error {
 	return nil
 }
 
-// terminate handles SIGTERM: the process ends within drain.timeout. A supervisor may repeat the signal.
+// terminate handles SIGTERM by draining, so that the process exits within drain.timeout. A supervisor may repeat the
+// signal.
 func (p *process) terminate() {
 	timeout := p.drainTimeout()
 	p.mu.Lock()
@@ -33,7 +34,7 @@ func (p *process) beginDrain(timeout, linger time.Duration) {
 		return
 	}
 	p.end = now.Add(left)
-	p.server.Drain(now.Add(timeout), p.end) // accepts the connections that already wait
+	p.server.Drain(now.Add(timeout), p.end) // also accepts the connections that are already queued
 	if p.draining {
 		p.overdue.Reset(left + exitGrace)
 		return
@@ -43,8 +44,8 @@ func (p *process) beginDrain(timeout, linger time.Duration) {
 	go p.runDrain(p.overdue.C)
 }
 
-// runDrain ends the process after its drain. Its final counters would be lost between two supervisors, as in the middle of
-// an upgrade, so it waits for the next one.
+// runDrain ends the process when its drain is complete. If no supervisor is connected, as in the middle of an upgrade,
+// it waits up to byeTimeout for the next one, because the final counters would otherwise be lost.
 func (p *process) runDrain(overdue <-chan time.Time) {
 	select {
 	case <-p.server.Done():
@@ -65,9 +66,10 @@ func (p *process) runDrain(overdue <-chan time.Time) {
 	}
 }
 
-// sendBye sends the final counters, or returns a channel that is closed when a supervisor can receive them.
+// sendBye sends the final counters, and returns nil. If no supervisor can receive them now, it returns a channel that
+// is closed once one can.
 func (p *process) sendBye() <-chan struct{} {
-	p.executing.Lock() // the message precedes the reply to OpDetach, after which the supervisor saves the counters
+	p.executing.Lock() // send before any reply to OpDetach, after which the supervisor saves the counters
 	defer p.executing.Unlock()
 	p.mu.Lock()
 	c, adopted := p.supervisor, p.unattended
@@ -80,11 +82,11 @@ func (p *process) sendBye() <-chan struct{} {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.markUnattended() // the supervisor has gone, and serve has not read the end of its connection yet
+	p.markUnattended() // the supervisor has gone, but serve has not seen its connection close yet
 	return p.unattended
 }
 
-// markUnattended records that the supervisor of a serving worker leaves. The caller holds mu.
+// markUnattended records that a serving worker has lost its supervisor. The caller holds mu.
 func (p *process) markUnattended() {
 	if p.unattended == nil && p.active && !p.terminated {
 		p.unattended = make(chan struct{})
