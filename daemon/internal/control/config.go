@@ -11,16 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PackedConfig is a configuration in a control message. The contents of its files travel
-// beside it in a sealed memory file: JSON would be a third larger, and every worker has to
-// keep a copy for the next supervisor.
+// PackedConfig is a configuration in a control message. The contents of its files travel alongside it in a sealed
+// memory file. As JSON they would be a third larger, and every worker has to keep a copy for the next supervisor.
 type PackedConfig struct {
 	Generation uint64     `json:"generation"`
 	File       string     `json:"file"`
 	Text       []byte     `json:"text"`
-	Files      []fileSpan `json:"spans,omitempty"` // in the order of the memory
+	Files      []fileSpan `json:"spans,omitempty"` // in the order in which they are stored in memory
 
-	memory *os.File // nil: no files. The garbage collector closes it, because a concurrent send may still use it.
+	// memory holds the files' contents, and is nil if there are none. The garbage collector closes it, because a
+	// concurrent send may still be using it.
+	memory *os.File
 }
 
 // fileSpan is the part of the memory that one file occupies.
@@ -37,10 +38,10 @@ func (d *PackedConfig) FDs() []int {
 	return []int{int(d.memory.Fd())}
 }
 
-// Size returns about the bytes of the configuration's message.
+// Size estimates the size of the configuration's message, in bytes.
 func (d *PackedConfig) Size() int { return len(d.Text)*4/3 + 100*len(d.Files) }
 
-// TransferTime returns the time to add to a limit for encoding, sending and decoding a message of this size.
+// TransferTime returns the extra time to allow for encoding, sending and decoding a message of this size.
 func TransferTime(size int) time.Duration {
 	return time.Duration(min(max(size, 0), maxMessage)) * 2 * time.Microsecond
 }
@@ -70,10 +71,10 @@ func (d *PackedConfig) Pack(contents map[string][]byte) error {
 	return nil
 }
 
-// ShareFiles is Pack for the contents that another configuration has packed.
+// ShareFiles reuses the files that other has packed, instead of calling Pack with the same contents.
 func (d *PackedConfig) ShareFiles(other *PackedConfig) { d.Files, d.memory = other.Files, other.memory }
 
-// maxContents bounds the bytes that unpack reads.
+// maxContents limits how many bytes Unpack reads.
 const maxContents = 1 << 30
 
 // Unpack reads the files of a received configuration, and keeps the memory for the next

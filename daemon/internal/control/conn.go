@@ -19,9 +19,10 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Versions of the control protocol. The fields protocol and version of hello and its reply never
-// change, so that any two binaries can reject each other. During an upgrade the old supervisor
-// starts the new workers, and the new supervisor adopts the old ones.
+// These are the newest and the oldest supported version of the control protocol. Different builds must talk to each
+// other, because during an upgrade the old supervisor starts the new workers, and the new supervisor adopts the old
+// ones. The protocol and version fields of the hello messages never change, so that any two binaries can at least
+// reject each other cleanly.
 const (
 	Protocol       = 4
 	OldestProtocol = 4
@@ -76,7 +77,7 @@ func (f *Fault) Err() error {
 	return Refusal(f.Text)
 }
 
-// Refusal is an error that a worker reported, unlike an error of the connection.
+// Refusal is an error that the worker reported, as opposed to a connection error.
 type Refusal string
 
 func (r Refusal) Error() string { return string(r) }
@@ -93,7 +94,7 @@ type Conn struct {
 	last    uint64
 	err     error
 
-	Ended chan struct{} // closed when nothing more is read
+	Ended chan struct{} // closed when the reader has finished
 }
 
 // NewConn takes ownership of a connected socket. A side that uses Call must also run RunReplies.
@@ -101,8 +102,8 @@ func NewConn(u *net.UnixConn) *Conn {
 	return &Conn{Unix: u, pending: map[uint64]chan Message{}, Ended: make(chan struct{})}
 }
 
-// Call sends a request and waits for its reply. The caller owns the returned descriptors. If the
-// worker has exited, Call returns after the delivery of its last messages.
+// Call sends a request and waits for its reply. The caller owns the returned descriptors. If the worker has exited,
+// Call returns only after its last messages have been delivered.
 func (c *Conn) Call(ctx context.Context, op string, body any, fds []int, reply any) ([]int, error) {
 	id, answer, err := c.expect()
 	if err != nil {
@@ -143,7 +144,7 @@ func (c *Conn) awaitEndIfFailed(ctx context.Context) {
 	}
 }
 
-// Into decodes and checks a message of a worker.
+// Into decodes a worker's message into reply, and validates it.
 func (m Message) Into(reply any) error {
 	if m.Fault != nil {
 		return m.Fault.Err()
@@ -234,8 +235,8 @@ func (c *Conn) deliver(m Message) {
 	answer <- m // the channel has room for one reply
 }
 
-// Shutdown lets neither side send further messages. Unlike Close, it keeps those that have arrived,
-// such as the final counters of a worker: the reader gets them, and then the end of the connection.
+// Shutdown prevents both sides from sending further messages. Unlike Close, it keeps those that have already arrived,
+// such as a worker's final counters. The reader receives them, and then sees the end of the connection.
 func (c *Conn) Shutdown() { c.shutdown(net.ErrClosed) }
 
 func (c *Conn) shutdown(err error) {
@@ -299,7 +300,7 @@ func encode(m Message, body any, fds int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if body != nil { // as m.Body, it would be parsed again
+	if body != nil { // splice it in, because json.Marshal would parse a RawMessage again
 		raw, err := json.Marshal(body)
 		if err != nil {
 			return nil, err
@@ -312,7 +313,7 @@ func encode(m Message, body any, fds int) ([]byte, error) {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...), nil
 }
 
-// errNoRoom: this process had no room for the descriptors of a message.
+// errNoRoom means that this process had too many open files to receive a message's descriptors.
 var errNoRoom = errors.New("too many open files: the kernel dropped descriptors of a message")
 
 // Receive reads one message, and nothing beyond it, so that descriptors belong to the right
@@ -406,9 +407,9 @@ func CloseAll(fds []int) {
 	}
 }
 
-// PeerProcess returns the process on the other side, as the kernel reports it. On a dialled
-// connection that is the last caller of listen(2), which is why a worker calls it again on
-// the inherited socket.
+// PeerProcess returns the credentials of the process at the other end, as the kernel reports them. On a dialled
+// connection that is the process that last called listen(2), which is why a worker calls it again on its inherited
+// socket.
 func PeerProcess(u *net.UnixConn) (*unix.Ucred, error) {
 	raw, err := u.SyscallConn()
 	if err != nil {

@@ -9,14 +9,14 @@ import (
 
 // Bounds of a decoded message.
 const (
-	maxDecoded = 64 << 20 // bytes in the elements of its slices and maps
-	maxDepth   = 32       // of nested arrays and objects
+	maxDecoded = 64 << 20 // total bytes in the elements of its slices and maps
+	maxDepth   = 32       // nesting depth of arrays and objects
 )
 
-// decode is json.Unmarshal for the text of another process. Ten bytes of text can become an element
-// of 4 KiB, so it computes the memory before it allocates any. Every error is an ErrInvalid.
+// decode is json.Unmarshal for untrusted text from another process. Ten bytes of text can become a 4 KiB element, so it
+// computes the memory needed before allocating any. Every error wraps ErrInvalid.
 func decode(text []byte, into any) error {
-	if !utf8.Valid(text) { // each invalid byte would become three
+	if !utf8.Valid(text) { // each invalid byte would expand to a three-byte replacement character
 		return fmt.Errorf("%w: it is not UTF-8", ErrInvalid)
 	}
 	var sizes elementSizes
@@ -30,12 +30,12 @@ func decode(text []byte, into any) error {
 	return nil
 }
 
-// elementSizes has, for each depth of a JSON text, the most bytes that one element of an array or
-// one member of an object can allocate. It ignores the names of fields, so no spelling avoids it.
+// elementSizes records, for each nesting depth of a JSON text, the most bytes that one array element or one object
+// member can allocate. It ignores field names, so no alternative spelling can evade the limit.
 type elementSizes [maxDepth]struct{ array, object int }
 
-// add records the slices and maps of a type at a depth. It returns the bytes of all values that the
-// type reaches by pointers.
+// add records the element sizes of the slices and maps in type t, which appears at the given depth. It returns the
+// total size of the values that t reaches through pointers.
 func (s *elementSizes) add(t reflect.Type, depth int) (indirect int) {
 	if depth == maxDepth {
 		return 0
@@ -52,7 +52,7 @@ func (s *elementSizes) add(t reflect.Type, depth int) (indirect int) {
 		s[depth].object = max(s[depth].object, int(t.Key().Size())+element(depth+1))
 	case reflect.Struct:
 		for f := range t.Fields() {
-			if f.Anonymous { // its fields are members of this object, unless it has a name in JSON
+			if f.Anonymous { // its fields are members of this object, unless its tag gives it a JSON name
 				s.add(f.Type, depth)
 			}
 			if f.Anonymous || f.IsExported() {
@@ -66,7 +66,7 @@ func (s *elementSizes) add(t reflect.Type, depth int) (indirect int) {
 // check rejects a text that exceeds maxDecoded or maxDepth. It leaves the syntax to json.Unmarshal,
 // which checks all of it before it decodes anything.
 func (s *elementSizes) check(text []byte) error {
-	var open [maxDepth + 1]int // by depth: the size of an element of the open array or object
+	var open [maxDepth + 1]int // for each depth, the element size of the open array or object
 	depth, total := 0, 0
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; c {

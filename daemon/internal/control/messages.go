@@ -17,7 +17,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Operations that a supervisor requests from a worker. Each may be repeated.
+// These are the operations that a supervisor requests from a worker, with their request and reply types. Each is safe
+// to repeat.
 const (
 	OpHello      = "hello"      // exchange versions                HelloRequest -> HelloReply
 	OpListen     = "listen"     // store listening sockets          []SocketName + fds
@@ -57,20 +58,20 @@ type HelloRequest struct {
 	Version  string `json:"version"`
 }
 
-// HelloReply describes a worker. At an adoption, the records of the supervisor have priority.
+// HelloReply describes a worker. When a supervisor adopts the worker, its own records take priority over these values.
 type HelloReply struct {
 	Protocol   int               `json:"protocol"`
 	Version    string            `json:"version"`
 	Set        int               `json:"set"`
 	Index      int               `json:"index"`
-	Processes  int               `json:"processes"` // of the whole set
+	Processes  int               `json:"processes"` // number of workers in the set
 	Threads    int               `json:"threads"`
 	PID        int               `json:"pid"`
 	Started    int64             `json:"started"` // Unix time, ms
 	Active     bool              `json:"active"`  // it has accepted connections
 	Draining   bool              `json:"draining"`
-	Drain      int64             `json:"drain,omitempty"`       // ms that it may drain
-	Generation uint64            `json:"generation"`            // 0: no configuration yet
+	Drain      int64             `json:"drain,omitempty"`       // remaining drain time, in ms
+	Generation uint64            `json:"generation"`            // 0 if it has no configuration yet
 	ConfigSize int               `json:"config_size,omitempty"` // see PackedConfig.Size
 	Held       int               `json:"held"`                  // number of listening sockets
 	Datagrams  []DatagramSockets `json:"datagrams,omitempty"`
@@ -78,7 +79,7 @@ type HelloReply struct {
 	Flight     int               `json:"flight,omitempty"`     // descriptor of the flight recorder
 	Crash      int               `json:"crash,omitempty"`      // descriptor of the start log, which receives crashes
 	Cache      int               `json:"cache,omitempty"`      // descriptor of the cache's memory
-	Disks      string            `json:"disks,omitempty"`      // its disks, as in DisksVariable
+	Disks      string            `json:"disks,omitempty"`      // the cache disks' timeouts, as in DisksVariable
 	Limits     int               `json:"limits,omitempty"`     // descriptor of the memory for limits
 	Unconfined string            `json:"unconfined,omitempty"` // why it lacks Landlock or its seccomp filter
 }
@@ -89,7 +90,7 @@ type SocketName struct {
 	Slot int            `json:"slot"`
 }
 
-// HeldRequest requests as many sockets as one message can have, beginning at an index.
+// HeldRequest asks for the stored sockets from index From onwards, as many as fit into one message.
 type HeldRequest struct {
 	From int `json:"from"`
 }
@@ -105,7 +106,7 @@ type SlotThread struct {
 	Thread int `json:"thread"`
 }
 
-// ServedRequest names a backend, and the age that its last good response may have.
+// ServedRequest asks whether a backend has sent a good response within the given time.
 type ServedRequest struct {
 	Backend lb.BackendID  `json:"backend"`
 	Within  time.Duration `json:"within"` // ns
@@ -114,33 +115,33 @@ type ServedRequest struct {
 // Pong is the reply to OpPing.
 type Pong struct {
 	LoopAges     []int64                    `json:"loop_ages"`                      // ms since each event loop last ran
-	Idle         int64                      `json:"idle,omitempty"`                 // ms since the last event of any loop; 0: one is not idle
+	Idle         int64                      `json:"idle,omitempty"`                 // ms since any loop had an event; 0 if some loop is busy
 	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
 	stats.BanReport
 }
 
-// LogsRequest comes with the descriptors of stderr and, with Access, of the access log.
+// LogsRequest is sent with a descriptor for stderr and, if Access is set, one for the access log.
 type LogsRequest struct {
 	Access bool `json:"access"`
 }
 
-// DrainRequest lets a worker finish its connections and exit. A further one can only shorten the drain.
+// DrainRequest tells a worker to finish its connections and exit. A later request can only shorten the drain.
 type DrainRequest struct {
-	Milliseconds int64 `json:"ms"`                  // for idle connections and short requests
-	Linger       int64 `json:"linger_ms,omitempty"` // until the remaining connections are closed, if that is longer
+	Milliseconds int64 `json:"ms"`                  // time allowed for idle connections and short requests
+	Linger       int64 `json:"linger_ms,omitempty"` // ms until the remaining connections are closed, if longer than Milliseconds
 }
 
 // DatagramSockets are the UDP sockets of a worker for one address.
 type DatagramSockets struct {
 	Bind     netip.AddrPort `json:"bind"`
 	Actual   netip.AddrPort `json:"actual"`
-	Listener string         `json:"listener"` // "": the worker only ends its connections
-	Numbers  []uint16       `json:"numbers"`  // in connection IDs, by thread
+	Listener string         `json:"listener"` // empty if the worker is only finishing its connections
+	Numbers  []uint16       `json:"numbers"`  // each thread's socket number, as encoded in connection IDs
 	Node     uint32         `json:"node"`     // the node's number in connection IDs, which changes with the secret
 }
 
-// DatagramRequest comes with a UDP socket per thread, and with the descriptors of the steering for
-// the next supervisor. Without sockets, the worker closes those that it has for the address.
+// DatagramRequest is sent with one UDP socket per thread, followed by the steering descriptors, which the worker keeps
+// for the next supervisor. A request without sockets makes the worker close those it has for the address.
 type DatagramRequest struct {
 	DatagramSockets
 	Secret []byte `json:"secret"`
@@ -148,5 +149,5 @@ type DatagramRequest struct {
 
 // PurgeReply is the response of a worker that has executed a purge.
 type PurgeReply struct {
-	Unrecorded bool `json:"unrecorded,omitempty"` // its disks are out of use
+	Unrecorded bool `json:"unrecorded,omitempty"` // no disk has recorded the purge, because they are out of use
 }

@@ -9,14 +9,14 @@ const (
 	FDDisks   = 7 // the first disk of the cache, if there is one
 )
 
-// Variables in the environment of a worker. They are no arguments, because workers of earlier
-// versions reject unknown ones.
+// The supervisor sets these variables in a worker's environment. They are not arguments, because workers of earlier
+// versions reject unknown arguments.
 const (
-	CacheVariable = "LBD_WORKER_CACHE"       // set if the worker has the memory open as FDCache
-	DisksVariable = "LBD_WORKER_CACHE_DISKS" // timeouts of the disks, which it has open as FDDisks and so on
+	CacheVariable = "LBD_WORKER_CACHE"       // set if the cache's memory is open as FDCache
+	DisksVariable = "LBD_WORKER_CACHE_DISKS" // one timeout per cache disk; the disks are open from FDDisks onwards
 )
 
-// LimitsVariable has the descriptor of the memory for limits in the environment of a worker. All
-// workers share this memory, also those of the next set, so that an upgrade neither resets nor
-// doubles a limit. Supervisor and workers pass it on as they do with that of the cache.
+// LimitsVariable is the environment variable that gives a worker the descriptor of the shared memory for rate limits.
+// All workers share this memory, including those of the next worker set, so that an upgrade neither resets nor doubles
+// a limit. It is passed on in the same way as the cache's memory.
 const LimitsVariable = "LBD_WORKER_LIMITS"

@@ -19,7 +19,7 @@ import (
 // every reply through decode and checkReply, and closes descriptors that returnsDescriptors does
 // not permit.
 
-// ErrInvalid reports a message that no worker of any version sends.
+// ErrInvalid reports a message that no genuine worker of any version would send.
 var ErrInvalid = errors.New("invalid message")
 
 // Bounds of the values in the messages of a worker.
@@ -27,21 +27,21 @@ const (
 	maxProcesses = 1024
 	maxThreads   = 4096
 	maxDatagrams = 4096 // addresses with HTTP/3
-	maxName      = 253  // bytes of a version or a domain
+	maxName      = 253  // bytes in a version string or a domain
 	maxDrain     = 24 * time.Hour
-	maxReasons   = 32      // in each map of stats.Handover
-	maxReason    = 32      // bytes
-	maxCount     = 1 << 40 // connections; sums do not overflow
+	maxReasons   = 32      // entries in each map of stats.Handover
+	maxReason    = 32      // bytes in one reason
+	maxCount     = 1 << 40 // connections; low enough that sums cannot overflow
 	maxMemory    = 1 << 46 // bytes
-	maxSample    = 1e30    // sums of samples stay finite, which JSON requires
+	maxSample    = 1e30    // keeps sums of samples finite, as JSON requires
 )
 
-// MaxSlots bounds the number of a slot that a worker reports.
+// MaxSlots is the upper limit for a slot number that a worker reports.
 const MaxSlots = maxProcesses * maxThreads
 
-// checkReply rejects a decoded message of a worker that would mislead the supervisor. Clients
-// influence some lists, so it only removes their invalid entries. The other replies are booleans
-// and texts for the operator, or have descriptors, which their receivers check.
+// checkReply rejects a worker's decoded message if it would mislead the supervisor. In lists that clients can
+// influence, it only removes the invalid entries. The reply types that it does not check are booleans, texts for the
+// operator, or descriptors that their receivers check.
 func checkReply(reply any) error {
 	switch r := reply.(type) {
 	case *HelloReply:
@@ -103,8 +103,8 @@ func BoundFor(name, actual netip.AddrPort) bool {
 		(actual.Port() == name.Port() || name.Port() == 0 && actual.Port() >= firstEphemeral)
 }
 
-// isDomain reports whether a name has only the characters of host names. It becomes part of URLs,
-// file names and arguments of binaries.
+// isDomain reports whether name contains only characters that are valid in host names. This matters because it ends up
+// in URLs, file names and command arguments.
 func isDomain(name string) bool {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
 	return name != "" && len(name) <= maxName && name[0] != '-' && name[0] != '.' && strings.Trim(name, letters) == ""
@@ -128,7 +128,7 @@ func correctStats(s *stats.Stats) {
 		return max(len(f.Route), len(f.Pool), len(f.Backend)) > stats.MaxSeriesName || f.Reason != "" && !isCode(string(f.Reason))
 	})
 	s.Overloads = slices.DeleteFunc(s.Overloads[:min(len(s.Overloads), stats.MaxOverloads)], func(o stats.Overload) bool {
-		maps.DeleteFunc(o.Clients, func(a netip.Addr, _ int) bool { return a.Zone() != "" }) // a zone is any text
+		maps.DeleteFunc(o.Clients, func(a netip.Addr, _ int) bool { return a.Zone() != "" }) // a zone can hold arbitrary text
 		return len(o.Pool) > stats.MaxSeriesName || len(o.Clients) > stats.MaxHeavyClients
 	})
 	for i := range s.Backends {
@@ -144,7 +144,7 @@ func correctStats(s *stats.Stats) {
 
 func boundCount(n int) int { return int(min(max(int64(n), 0), maxCount)) }
 
-// boundReasons returns the valid counts. Their reasons reach terminals and the labels of metrics.
+// boundReasons returns only the valid entries of counts, because the reasons end up on terminals and in metric labels.
 func boundReasons(counts map[string]int) map[string]int {
 	valid := map[string]int{}
 	for _, reason := range slices.Sorted(maps.Keys(counts)) {

@@ -34,29 +34,30 @@ import (
 const (
 	savedFile  = "backends.json" // in data_dir
 	maxMarks   = 20_000
-	saveAgain  = 5 * time.Second        // after an error of the disk
-	countAgain = 500 * time.Millisecond // while a drained backend has requests
+	saveAgain  = 5 * time.Second        // retry delay after a disk error
+	countAgain = 500 * time.Millisecond // polling interval while a drained backend still has requests
 )
 
-// ErrFull is the error of a command that would exceed the limit of overrides.
+// ErrFull is returned for a command that would exceed the limit on the number of overrides.
 var ErrFull = fmt.Errorf("the cluster has %d overrides of backends", maxMarks)
 
 // Options are the parts of a node that a Controller uses.
 type Options struct {
 	Node    string         // name of this node
-	Cluster gossip.Cluster // nil: a standalone node
+	Cluster gossip.Cluster // nil on a standalone node
 	DataDir datadir.Dir
 	Log     *slog.Logger
 	Now     func() time.Time
 
-	// Count waits until the workers and the fast path have the last State, within its own time limit. It returns
-	// the requests in progress of each drained or disabled backend that has some, or may have sessions or uncounted flows.
+	// Count waits, within its own time limit, until the workers and the fast path have applied the last State. It
+	// returns the number of requests in progress for each drained or disabled backend that is still busy. A backend
+	// that may still have sticky sessions or uncounted flows is included even with 0.
 	Count   func(context.Context) (map[lb.BackendID]int, error)
-	Event   func(lb.Event) // receives the changes that no command on this node made; it must not block
-	Changed func()         // after a change of State; it must not block
+	Event   func(lb.Event) // reports changes not made by a command on this node; must not block
+	Changed func()         // called after State changes; must not block
 }
 
-// Controller connects the overrides with the disk and the cluster.
+// Controller holds a node's backend overrides, saves them to disk, and exchanges them with the cluster.
 type Controller struct {
 	o        Options
 	writer   string
@@ -64,24 +65,24 @@ type Controller struct {
 	received chan struct{} // wakes runExchange
 	changed  chan struct{} // wakes runReport
 
-	saving sync.Mutex // one command or write at a time; guards saved; locked before mu
-	saved  *replica   // content of the file; nil: it needs a write
+	saving sync.Mutex // serialises commands and writes, and guards saved; lock it before mu
+	saved  *replica   // what the file contains; nil if it must be rewritten
 
-	mu      sync.Mutex // guards the fields below, and is locked while current is replaced; never during I/O
+	mu      sync.Mutex // guards the fields below and stores to current; never held during I/O
 	config  *config.Config
 	shared  bool // see Configure
 	serving bool
 
 	exchanging sync.Mutex // guards the fields below; locked before mu
 	decoded    gossip.Cache[table]
-	tables     map[string]table // the last one of each live node
-	published  *table           // nil: none
+	tables     map[string]table // the latest table from each live node
+	published  *table           // the table that this node publishes, or nil
 }
 
 // State is the immutable state of a Controller.
 type State struct {
-	Backends map[lb.BackendID]state.Admin // the overrides of this node
-	Unsaved  error                        // of the last attempt to save a change that is in force
+	Backends map[lb.BackendID]state.Admin // the overrides in force on this node
+	Unsaved  error                        // set if the last attempt to save a change that is in force failed
 
 	replica replica
 }
@@ -106,13 +107,13 @@ func (c *Controller) State() *State { return c.current.Load() }
 // Receipt identifies a command for Controller.Confirmations.
 type Receipt struct{ dot dot }
 
-// Command saves a change and then applies it. After an error, which is ErrFull or that of the disk,
-// nothing has changed.
+// Command saves a change and then applies it. If it returns an error, either ErrFull or a disk error, nothing has
+// changed.
 func (c *Controller) Command(o api.BackendOverride, by string) (Receipt, error) {
 	return c.execute(func(t table) (table, dot) { return t.commanded(o, c.writer, c.origin(by)) })
 }
 
-// Restore replaces all overrides by those of a backup, like Command.
+// Restore replaces all overrides with those from a backup. Otherwise it behaves like Command.
 func (c *Controller) Restore(overrides map[lb.BackendID]state.Admin, by string) (Receipt, error) {
 	return c.execute(func(t table) (table, dot) {
 		return t.without(func(mark) bool { return true }).with(c.writer, marksOf(overrides, c.origin(by)))
@@ -138,7 +139,7 @@ func (c *Controller) origin(by string) mark {
 }
 
 func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) {
-	c.exchange() // the command replaces every override that has arrived
+	c.exchange() // merge first, so that the command supersedes every override that has arrived
 	c.saving.Lock()
 	defer c.saving.Unlock()
 	next := c.State().replica
@@ -163,8 +164,8 @@ func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) 
 	return Receipt{d}, nil
 }
 
-// Configure reports the running configuration. It does not wait for the disk, and the caller must not skip one.
-// shared means that all nodes get the same edits of it.
+// Configure tells the Controller about the running configuration. The caller must report every configuration, without
+// skipping any. It does not wait for the disk. shared means that all nodes receive the same edits.
 func (c *Controller) Configure(now *config.Config, shared bool) {
 	c.mu.Lock()
 	same := c.config == now
@@ -175,7 +176,7 @@ func (c *Controller) Configure(now *config.Config, shared bool) {
 	}
 }
 
-// finder returns a function that looks up backends, or nil without a configuration.
+// finder returns a function that reports how a backend is present in c, or nil if c is nil.
 func finder(c *config.Config) func(lb.BackendID) presence {
 	if c == nil {
 		return nil
@@ -246,10 +247,10 @@ func (c *Controller) report(old, next *State) {
 	}
 }
 
-// CatchUp merges the tables that have arrived, so that the first workers have their overrides.
+// CatchUp merges the tables that have arrived, so that the first workers start with the cluster's overrides.
 func (c *Controller) CatchUp() { c.exchange() }
 
-// Wake lets Run read the records of the other nodes. It never blocks.
+// Wake makes Run reread the other nodes' records. It never blocks.
 func (c *Controller) Wake() { notify(c.received) }
 
 // Run exchanges, saves and confirms changes until ctx ends. Call it when the node serves.
@@ -270,7 +271,8 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// runReport saves each state and then confirms it, so that a confirmed command outlives the disk of its node.
+// runReport saves each state before it confirms it to the peers, so that a confirmed command survives even if the
+// issuing node loses its disk.
 func (c *Controller) runReport(ctx context.Context) {
 	for {
 		var again <-chan time.Time
@@ -283,7 +285,7 @@ func (c *Controller) runReport(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-			_, _ = c.save() // the peers have the changes as well
+			_, _ = c.save() // an error is tolerable, since the peers have the changes too
 			return
 		case <-c.changed:
 		case <-again:
@@ -291,7 +293,7 @@ func (c *Controller) runReport(ctx context.Context) {
 	}
 }
 
-// save writes the current state if the file has another one, and returns it.
+// save writes the current state to disk if the file is out of date, and returns that state.
 func (c *Controller) save() (s *State, err error) {
 	c.saving.Lock()
 	defer c.saving.Unlock()
@@ -321,6 +323,6 @@ func (s *State) Problems() []api.Problem {
 func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
-	default: // a token is already there
+	default: // a signal is already pending
 	}
 }

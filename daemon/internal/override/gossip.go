@@ -10,8 +10,8 @@ import (
 
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
-// publishers is the number of nodes that publish a table. A reinstalled node cannot read the record of its earlier
-// identity, which its peers may still count as alive.
+// publishers is how many nodes publish each table. One is not enough, because a reinstalled node cannot read the record
+// of its earlier identity, which its peers may still count as a live publisher.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.
@@ -45,8 +45,8 @@ func (c *Controller) exchange() {
 	}
 }
 
-// receive updates c.tables, and returns the new ones. It ignores dead nodes, because their records stay
-// for longer than a table remembers its writers.
+// receive updates c.tables, and returns the tables that are new or changed. It ignores dead nodes, because their
+// records are kept for longer than a table remembers its writers.
 func (c *Controller) receive() (fresh []table) {
 	if c.o.Cluster == nil {
 		return nil
@@ -68,8 +68,9 @@ func (c *Controller) receive() (fresh []table) {
 	return fresh
 }
 
-// publishTable publishes the table unless enough other live nodes publish an equal one. So a change costs a few
-// large records, not one per node. Of too many publishers, those with the lowest names remain.
+// publishTable publishes the table unless enough other live nodes already publish an equal one. A change therefore
+// costs only a few large records, instead of one per node. If there are too many publishers, those with the lowest
+// names continue.
 func (c *Controller) publishTable(t table) error {
 	publishes, others := c.published != nil && c.published.equal(t), 0
 	for name, o := range c.tables {
@@ -92,7 +93,7 @@ func (c *Controller) publishTable(t table) error {
 	return nil
 }
 
-// isValid reports whether the table of a peer has the properties that merge relies on.
+// isValid reports whether a peer's table satisfies the invariants that merge relies on.
 func (t table) isValid() bool {
 	invalid := func(m mark) bool {
 		return m.Number == 0 || !t.received(m.dot) || m.Weight < 0 || m.Weight > api.MaxWeight

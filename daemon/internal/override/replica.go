@@ -10,15 +10,15 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// replica is the table on one node, with the node's own observations. It has no I/O and no clock, and its JSON
-// form preserves it through a restart. Its methods replace the maps, so a copy is a snapshot.
+// replica is one node's copy of the table, together with that node's own observations. It uses no I/O and no clock, and
+// is saved as JSON across restarts. Its methods replace the maps instead of modifying them, so a copy is a snapshot.
 type replica struct {
 	Table    table                      `json:"table"`
-	Backends map[lb.BackendID]backend   `json:"backends,omitempty"` // those with marks
+	Backends map[lb.BackendID]backend   `json:"backends,omitempty"` // the backends that have marks
 	Since    map[lb.BackendID]time.Time `json:"since,omitempty"`    // start of each drain on this node
 }
 
-// presence is the origin of a backend in the configuration of this node.
+// presence says whether a backend is in this node's configuration, and how it got there.
 type presence string
 
 const (
@@ -28,15 +28,16 @@ const (
 )
 
 type backend struct {
-	Presence presence `json:"presence,omitempty"` // the last one other than absent
+	Presence presence `json:"presence,omitempty"` // how it was last present
 	Absent   bool     `json:"absent,omitempty"`
-	Ending   []dot    `json:"ending,omitempty"` // its marks when this node removed it
-	// Retained is set while a live node has the backend in a file of its own. Its marks then outlast its return here.
+	Ending   []dot    `json:"ending,omitempty"` // the marks that it had when this node removed it
+	// Retained is set while a live node still lists the backend in its own configuration file. Its marks then survive
+	// if it is added here again.
 	Retained bool `json:"retained,omitempty"`
 }
 
-// commanded returns the table after a command, and the dot of the command. A repeated command creates a
-// new mark, so that it also wins over a cancellation that has not arrived yet.
+// commanded returns the table after applying a command, and the command's dot. Repeating a command creates a new mark,
+// so that it also wins over a cancellation that has not arrived yet.
 func (t table) commanded(o api.BackendOverride, writer string, origin mark) (table, dot) {
 	origin.ID, origin.Node = o.ID, o.Node
 	var added []mark
@@ -70,7 +71,7 @@ func (t table) commanded(o api.BackendOverride, writer string, origin mark) (tab
 	return t.with(writer, added)
 }
 
-// marksOf returns the marks that have the effect of these overrides. origin has their other fields.
+// marksOf returns marks that reproduce the given overrides. origin supplies their remaining fields.
 func marksOf(overrides map[lb.BackendID]state.Admin, origin mark) (marks []mark) {
 	for id, a := range overrides {
 		for k, set := range map[kind]bool{drain: a.Drain, disable: a.Disable, weight: a.Weight != nil} {
@@ -86,7 +87,8 @@ func marksOf(overrides map[lb.BackendID]state.Admin, origin mark) (marks []mark)
 	return marks
 }
 
-// overrides returns the effect of the marks on a node. Of concurrent weights, the lowest wins.
+// overrides returns the overrides that the marks put in force on a node. If concurrent commands set different weights,
+// the lowest wins.
 func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 	all := map[lb.BackendID]state.Admin{}
 	for _, m := range t.on(node) {
@@ -100,7 +102,7 @@ func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 			if a.Weight == nil || m.Weight < *a.Weight {
 				a.Weight = &m.Weight
 			}
-		default: // of a newer version
+		default: // a kind from a newer version
 			continue
 		}
 		all[m.ID] = a
@@ -108,9 +110,9 @@ func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 	return all
 }
 
-// observe follows the configuration. The removal of a backend does not remove its marks, because other
-// nodes may still have the backend and would send requests to it again. They end when an operator adds the
-// backend again, or through collect.
+// observe updates the replica after a configuration change. Removing a backend does not remove its marks, because other
+// nodes may still have the backend and would send it requests again. The marks are removed when an operator adds the
+// backend again, or by collect.
 func (r *replica) observe(find func(lb.BackendID) presence) {
 	dots := map[lb.BackendID][]dot{}
 	for _, m := range r.Table.Marks {
@@ -122,7 +124,7 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 		switch now := find(id); {
 		case now != absent:
 			for _, d := range b.Ending {
-				ended[d] = b.Presence == listed && !b.Retained // a source may have omitted the backend for this node alone
+				ended[d] = b.Presence == listed && !b.Retained // keep a discovered backend's marks, since only this node may have lost it
 			}
 			b = backend{Presence: now}
 		case !b.Absent && b.Presence != absent:
@@ -135,8 +137,8 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 	r.Backends, r.Table = next, r.Table.without(func(m mark) bool { return ended[m.dot] })
 }
 
-// collect removes the marks of the backends that this node has removed and that the peers lack. A discovered
-// backend has no other end, so a majority of the nodes does not wait for dead ones.
+// collect removes the marks of backends that this node has removed and that no peer has either. For a discovered
+// backend this is the only way its marks end, so if a majority of the nodes is alive, dead peers are not waited for.
 func (r *replica) collect(peers []peer) {
 	live := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
 	ended := map[dot]bool{}
@@ -173,9 +175,9 @@ func (r *replica) hasEnding() bool {
 	return false
 }
 
-// inForce returns the overrides of a node, and records the start of new drains. A drain starts when the node
-// receives it, so that differences between clocks abort no request. A node that is starting has no requests.
-// It uses the time of the command, or else sticky sessions would return to an empty backend.
+// inForce returns the overrides in force on a node, and records when new drains start. A drain starts when the node
+// receives it, so that clock differences cannot abort requests early. A starting node has no requests, so it uses the
+// time of the command instead. Otherwise sticky sessions would return to a backend that was already empty.
 func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.BackendID]state.Admin {
 	all, since := r.Table.overrides(node), map[lb.BackendID]time.Time{}
 	for _, m := range r.Table.on(node) {

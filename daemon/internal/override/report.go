@@ -11,16 +11,16 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-const listSize = 16 << 10 // bytes of each list of backends in a report
+const listSize = 16 << 10 // maximum bytes for each list of backends in a report
 
 var reportTopic = gossip.Topic[report]{Spec: gossip.OverridesApplied}
 
-// report is the state that the workers and the fast path of a node have applied.
+// report is what a node publishes about the overrides that its workers and fast path have applied.
 type report struct {
-	Applied map[string]uint64    `json:"applied"`          // writer.Last of each writer
+	Applied map[string]uint64    `json:"applied"`          // for each writer, its writer.Last
 	Busy    map[lb.BackendID]int `json:"busy,omitempty"`   // see Options.Count
 	More    bool                 `json:"more,omitempty"`   // Busy is incomplete
-	Absent  []lb.BackendID       `json:"absent,omitempty"` // backends with marks that the configuration lacks
+	Absent  []lb.BackendID       `json:"absent,omitempty"` // backends that have marks but are not in the node's configuration
 }
 
 // peer is another node that has not left the cluster.
@@ -30,7 +30,8 @@ type peer struct {
 	report report
 }
 
-// publishReport publishes the report of a state, and reports whether it is final.
+// publishReport publishes the report for s. It returns true if the report is final, because no drained backend is still
+// busy.
 func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
 	busy, err := c.o.Count(ctx)
 	if err != nil {
@@ -59,7 +60,7 @@ func newReport(r replica, busy map[lb.BackendID]int) report {
 	return out
 }
 
-// fitting returns the first backends by name that fit into listSize.
+// fitting sorts the backends by name, and returns as many as fit into listSize.
 func fitting(all []lb.BackendID) []lb.BackendID {
 	slices.SortFunc(all, func(a, b lb.BackendID) int {
 		return cmp.Or(cmp.Compare(a.Pool, b.Pool), cmp.Compare(a.Address, b.Address))
@@ -89,7 +90,8 @@ func (c *Controller) peers() (all []peer) {
 	return all
 }
 
-// Confirmations returns the other nodes that have not confirmed a command: live ones, and unreachable ones.
+// Confirmations returns the other nodes that have not yet confirmed a command, split into live (pending) and
+// unreachable nodes.
 func (c *Controller) Confirmations(r Receipt) (pending, unreachable []string) {
 	for _, p := range c.peers() {
 		switch {
@@ -119,11 +121,12 @@ func (c *Controller) Progress(ctx context.Context, id lb.BackendID) []api.DrainP
 	return all
 }
 
-// progress needs a table whose marks are the drains and disables of the backend.
+// progress returns the state of a backend's drain on one node. t must contain only that backend's drain and disable
+// marks.
 func (t table) progress(p peer, id lb.BackendID) api.DrainProgress {
 	marks := t.on(p.name)
 	confirmed := slices.ContainsFunc(marks, func(m mark) bool { return p.report.has(m.dot) })
-	for name, last := range p.report.Applied { // a command that is on its way may have cancelled the drain
+	for name, last := range p.report.Applied { // a command that has not arrived here yet may have cancelled the drain
 		confirmed = confirmed && t.received(dot{name, last})
 	}
 	active, busy := p.report.Busy[id]

@@ -8,29 +8,29 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// maxWriters bounds the writers without marks that a table remembers. A node that is unreachable while
-// more processes than these execute commands can bring a cancelled override back.
+// maxWriters limits how many writers without marks a table remembers. If more processes than this execute commands
+// while a node is unreachable, that node can bring a cancelled override back.
 const maxWriters = 512
 
-// table has the overrides of the cluster. It is an observed-remove set without tombstones (Bieniusa et
-// al., "An optimized conflict-free replicated set", 2012): a command removes only the marks that its node
-// has, so a concurrent drain survives it. A table is immutable.
+// table holds the cluster's overrides. It is an observed-remove set without tombstones (Bieniusa et al., "An optimized
+// conflict-free replicated set", 2012). A command removes only the marks that its node has seen. For example, if one
+// node cancels a drain while another issues it again, the new drain survives. A table is immutable.
 type table struct {
 	Marks   []mark            `json:"marks,omitempty"` // sorted by dot
 	Writers map[string]writer `json:"writers,omitempty"`
 }
 
-// dot identifies a mark. A writer is one process of lbd, not a node, because a node that starts from an
-// old disk image would use its numbers again.
+// dot uniquely identifies a mark by its writer and a sequence number. A writer is one lbd process rather than a node,
+// because a node restored from an old disk image would reuse its numbers.
 type dot struct {
 	Writer string `json:"w"`
 	Number uint64 `json:"n"`
 }
 
-// writer has two values of the table's logical clock.
+// writer records two readings of the table's logical clock for one writer.
 type writer struct {
-	Last uint64 `json:"last"` // the table has or had every mark of the writer up to this number
-	Used uint64 `json:"used"` // the last creation or removal of one of its marks
+	Last uint64 `json:"last"` // the table has seen all of the writer's marks up to this number
+	Used uint64 `json:"used"` // when one of its marks was last created or removed
 }
 
 type kind string
@@ -46,11 +46,11 @@ type mark struct {
 	dot
 	ID     lb.BackendID `json:"id"`
 	Kind   kind         `json:"kind"`
-	Node   string       `json:"node,omitempty"` // "": all nodes
+	Node   string       `json:"node,omitempty"` // empty for all nodes
 	Weight int          `json:"weight,omitempty"`
-	// Lifts turns the mark into an exception: that mark of all nodes has no effect on Node.
+	// Lifts, if set, makes this mark an exception. It names a cluster-wide mark that has no effect on Node.
 	Lifts dot    `json:"lifts,omitzero"`
-	Time  int64  `json:"time,omitempty"` // of the command, in Unix seconds
+	Time  int64  `json:"time,omitempty"` // when the command was issued, in Unix seconds
 	By    string `json:"by,omitempty"`
 }
 
@@ -81,7 +81,7 @@ func byDot(a, b mark) int {
 	return cmp.Or(cmp.Compare(a.Writer, b.Writer), cmp.Compare(a.Number, b.Number))
 }
 
-// normalized sorts the marks of a new table, and removes the writers beyond maxWriters.
+// normalized sorts the marks of a new table, and forgets the oldest writers without marks beyond maxWriters.
 func (t table) normalized() table {
 	slices.SortFunc(t.Marks, byDot)
 	if len(t.Writers) <= maxWriters {
@@ -124,8 +124,8 @@ func (t table) without(match func(mark) bool) table {
 	return out.normalized()
 }
 
-// with returns the table with new marks of a writer, and the dot by which nodes confirm the change. A
-// command that only removes marks gets one as well.
+// with returns the table with the named writer's new marks added, and the dot by which nodes confirm the change. A
+// command that only removes marks also gets a dot.
 func (t table) with(name string, marks []mark) (table, dot) {
 	out, last := table{slices.Clone(t.Marks), map[string]writer{}}, dot{name, t.clock() + 1}
 	maps.Copy(out.Writers, t.Writers)

@@ -20,52 +20,53 @@ import (
 
 // Bounds of an edit.
 const (
-	waitTime    = time.Minute           // for one other edit
-	checkEvery  = 20 * time.Millisecond // of a condition that needs no request
-	meetTime    = 10 * time.Second      // after the start, for the first records of peers
+	waitTime    = time.Minute           // longest wait for any one edit that is ahead
+	checkEvery  = 20 * time.Millisecond // polling interval for local conditions
+	meetTime    = 10 * time.Second      // wait after startup for the peers' first records
 	lockLease   = time.Minute           // how long a dead node with an unconfirmed change blocks edits
-	maxFailures = 3                     // commits without a result
+	maxFailures = 3                     // failed commits before an edit gives up
 )
 
 // Request describes an edit.
 type Request struct {
-	ID         string // an edit takes effect at most once per ID; "": a random one
+	ID         string // an edit takes effect at most once per ID; if empty, a random ID is used
 	By, Action string
-	Command    string // with all arguments; a repetition of the ID must have the same
-	Adopts     bool   // it creates a store if there is none
-	DryRun     bool   // it does not commit, so it needs neither a store nor its turn
-	// Outdated, if set, reports whether try will reject this head. The edit then needs no turn either.
+	Command    string // includes all arguments; must be the same when the ID is repeated
+	Adopts     bool   // create the store if there is none
+	DryRun     bool   // does not commit, so needs neither a store nor a turn in the queue
+	// Outdated, if set, reports whether try is going to reject this head revision. The edit then skips the queue.
 	Outdated func(Entry) bool
 }
 
 // receipt records that a request created a revision.
 type receipt struct {
 	Revision state.Revision `json:"revision"`
-	Command  string         `json:"command"` // its digest
+	Command  string         `json:"command"` // digest of Request.Command
 }
 
 // Result is the outcome of an edit.
 type Result struct {
-	Revision  state.Revision // has the edit
+	Revision  state.Revision // the revision that contains the edit
 	Committed bool           // the request created Revision, in this call or an earlier one
 }
 
 // Attempt is one try of an edit.
 type Attempt struct {
 	Head  Document         // the newest revision
-	Next  state.Revision   // that Commit creates
-	Files *sharedfiles.Set // of Next; set them before Commit
+	Next  state.Revision   // the revision that Commit will create
+	Files *sharedfiles.Set // the files for Next; set them before calling Commit
 
 	r       *Replica
 	view    view
 	request Request
-	ticket  string // in the queue; "": none
+	ticket  string // the edit's key in the queue, or empty
 	sent    bool   // Commit was called
-	err     error  // of Commit or Lock
+	err     error  // the error from Commit or Lock
 }
 
-// Edit calls try with the newest revision, and again if another edit comes first. try derives a text from Head, and
-// calls Commit, Lock or neither. If one of them fails, or Commit succeeds, Edit ignores the error of try.
+// Edit calls try with the newest revision, and calls it again if another edit commits first. try derives a text from
+// Head, and then calls Commit, Lock or neither. If one of these fails, or if Commit succeeds, Edit ignores the error
+// that try returns.
 func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error) (Result, error) {
 	if err := r.checkQuorum(ctx); err != nil {
 		return Result{}, err
@@ -89,7 +90,8 @@ func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error)
 	return done, err
 }
 
-// awaitOwnEdits takes the token of r.editing. It waits for as long as the node gets new revisions.
+// awaitOwnEdits acquires r.editing, waiting for earlier edits on this node. It keeps waiting as long as the node gets
+// new revisions.
 func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 	r.waiting.Add(1)
 	defer r.waiting.Add(-1)
@@ -108,8 +110,8 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 	}
 }
 
-// prepare rejects an edit while a node could still acknowledge one without the store, and creates the store of an
-// adoption.
+// prepare makes sure that there is a store for the edit, and creates one for an adoption. It rejects the edit while
+// some live node could acknowledge edits without this store.
 func (r *Replica) prepare(ctx context.Context, q Request) error {
 	for _, p := range r.o.Peers() {
 		if p.Alive && p.Apart {
@@ -130,8 +132,8 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 	return api.ErrNoStore
 }
 
-// awaitStore lets a node that has just been installed find the store, if its cluster has one. If gossip has not reached
-// a peer by then, the objects in its file count.
+// awaitStore gives a newly installed node time to find its cluster's store, if there is one. If gossip has reached no
+// peer by then, the objects in the node's own file apply.
 func (r *Replica) awaitStore(ctx context.Context) error {
 	var met, shared bool
 	known := func() bool {
@@ -157,7 +159,7 @@ func (r *Replica) hasStore() bool {
 	return !errors.Is(err, api.ErrNoStore)
 }
 
-// within reports whether a condition is met before a time has passed or ctx ends.
+// within polls met, and reports whether it became true before limit passed or ctx ended.
 func within(ctx context.Context, limit time.Duration, met func() bool) bool {
 	for began := time.Now(); !met(); {
 		if time.Since(began) > limit || sleep(ctx, checkEvery) != nil {
@@ -167,8 +169,8 @@ func within(ctx context.Context, limit time.Duration, met func() bool) bool {
 	return true
 }
 
-// createForAdoption creates the store, unless another node is faster. A node that has just started gets a moment to
-// meet the others.
+// createForAdoption creates the store, unless another node does so first. A node that has just started first waits a
+// moment to meet the others.
 func (r *Replica) createForAdoption(ctx context.Context) error {
 	if !within(ctx, createAfter, func() bool { return r.hasStore() || seesMajority(r.o.Peers(), r.o.Seeds) }) {
 		return ErrMinority
@@ -183,18 +185,18 @@ func (r *Replica) createForAdoption(ctx context.Context) error {
 type editor struct {
 	r        *Replica
 	request  Request
-	repeats  bool // the caller has chosen the ID, so an earlier call may have used it
+	repeats  bool // the caller chose the ID, so an earlier call may have used it
 	deadline time.Time
 
 	conflicted              bool
 	failures, queueFailures int
-	rejected                error // of the last commit
-	unanswered              error // of a commit that may still take effect
-	sentAfter               view  // which that commit compares
+	rejected                error // the error from the last commit
+	unanswered              error // the error from a commit that may still take effect
+	sentAfter               view  // the view on which that commit was conditional
 
-	session *session // nil: before the first read
-	ticket  string   // in the queue; "": none
-	entered int      // how often; a ticket can expire
+	session *session // nil before the first read
+	ticket  string   // this edit's key in the queue, or empty
+	entered int      // times the edit has entered the queue, since a ticket can expire
 	first   string   // the ticket at the front of the queue, at the last read
 }
 
@@ -219,17 +221,17 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 			return Result{a.Next, true}, nil
 		case a.err == nil:
 			return Result{Revision: v.head.Revision}, err
-		case e.ticket == "": // with a turn, conflicts are rare, and must not prolong the edit forever
+		case e.ticket == "": // extend only when not queued; once queued, conflicts must not prolong the edit forever
 			e.deadline = e.deadline.Add(time.Since(began))
 		}
 		e.note(a)
 	}
 }
 
-// awaitTurn returns a view, without its text, when nothing is in the way of an attempt.
+// awaitTurn waits until nothing blocks an attempt, and returns a view of the store without the head's text.
 func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 	for {
-		own := e.r.o.Local() // before the read, so that the head is older only if the store lost it
+		own := e.r.o.Local() // taken before the read, so that an older head means that the store lost data
 		v, err := e.r.readKeys(ctx)
 		if err != nil {
 			return v, err
@@ -265,7 +267,7 @@ func (r *Replica) next(v view) state.Revision {
 	}
 }
 
-// obstacle returns what the edit must wait for; "": nothing.
+// obstacle describes what the edit must wait for, or returns "".
 func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error) {
 	if own.Revision.Unrelated(v.head.Revision) {
 		return "", ErrUnrelated
@@ -275,7 +277,7 @@ func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error
 		return "the store does not have the configuration of this node yet", nil
 	}
 	for _, p := range e.r.o.Peers() {
-		// The store has lost that revision, as with an old disk image of a voter.
+		// The store has lost the peer's revision, for example because a voter was restored from an old disk image.
 		if p.Alive && p.Runs.Compare(v.head.Revision) > 0 && !p.Runs.Unrelated(v.head.Revision) {
 			return "node " + p.Name + " has a newer configuration than the store, and has not reached it; check or stop that node", nil
 		}
@@ -293,7 +295,8 @@ func (e *editor) hasTurn(v view) bool {
 	return len(v.queue) == 0 && !e.conflicted || len(v.queue) > 0 && v.queue[0] == e.ticket
 }
 
-// queue enters the queue if necessary, and waits a moment for the turn. The time limit applies to each edit ahead.
+// queue enters the queue if necessary, and waits briefly for this edit's turn. The deadline restarts for each edit that
+// is ahead.
 func (e *editor) queue(ctx context.Context, v view) (err error) {
 	if !slices.Contains(v.queue, e.ticket) {
 		e.entered++
@@ -313,7 +316,7 @@ func (e *editor) queue(ctx context.Context, v view) (err error) {
 	return ctx.Err()
 }
 
-// leave gives up the ticket and the session. Without a way to the store, it lets the ticket expire.
+// leave releases the ticket and the session. If the store is unreachable, it lets the ticket expire instead.
 func (e *editor) leave(unreachable bool) {
 	switch {
 	case e.session == nil:
@@ -328,7 +331,8 @@ func (e *editor) leave(unreachable bool) {
 	e.session, e.ticket = nil, ""
 }
 
-// earlier returns the revision of an earlier commit of the request, or the error that ends the edit.
+// earlier checks whether the request was already committed, and returns that revision if so. It returns an error if the
+// edit must give up.
 func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 	if e.repeats || e.failures > 0 {
 		if done, err := e.committed(ctx, v); done.Committed || err != nil {
@@ -336,7 +340,7 @@ func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 		}
 	}
 	if v.incarnation == e.sentAfter.incarnation && v.headRev != e.sentAfter.headRev {
-		e.unanswered = nil // its comparison can no longer succeed
+		e.unanswered = nil // the head has moved, so that commit can no longer succeed
 	}
 	switch {
 	case e.failures >= maxFailures && !isRejection(e.rejected):
@@ -369,8 +373,8 @@ func (e *editor) committed(ctx context.Context, v view) (Result, error) {
 	return Result{r.Revision, true}, nil
 }
 
-// note records a failed write. Even a rejected one may have taken effect, as with a full store, so the edit reads
-// again in every case.
+// note records a failed write. Even a rejected write may have taken effect, for example when the store is full, so the
+// edit always reads the store again.
 func (e *editor) note(a *Attempt) {
 	err := a.err
 	if errors.Is(err, errConflict) {
@@ -383,7 +387,8 @@ func (e *editor) note(a *Attempt) {
 	}
 }
 
-// isRejection reports whether the store has refused a write for a reason that an election does not end.
+// isRejection reports whether the store rejected a write for a lasting reason, which a new leader election would not
+// fix.
 func isRejection(err error) bool {
 	answer, ok := errors.AsType[rpctypes.EtcdError](err)
 	final := []codes.Code{codes.InvalidArgument, codes.ResourceExhausted, codes.PermissionDenied, codes.Unauthenticated}
@@ -393,10 +398,10 @@ func isRejection(err error) bool {
 func revoke(c *clientv3.Client, lease clientv3.LeaseID) {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(context.Background()), firstTry)
 	defer cancel()
-	_, _ = c.Revoke(ctx, lease) // it expires as well
+	_, _ = c.Revoke(ctx, lease) // on failure, the lease expires anyway
 }
 
-// Commit makes text the revision Next, and releases the lock of this node. It completes even if ctx ends.
+// Commit stores text as the revision Next, and releases this node's lock. It completes even if ctx ends.
 func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	k, q := a.r.keys, a.request
 	a.sent = true
@@ -409,7 +414,7 @@ func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	return a.err
 }
 
-// Lock excludes the edits of other nodes. Run holds the lock for as long as Local has a trial.
+// Lock blocks edits from other nodes. Run keeps the lock for as long as Local has a trial.
 func (a *Attempt) Lock(ctx context.Context, period time.Duration) error {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), requestTime)
 	defer cancel()
@@ -421,7 +426,7 @@ func (a *Attempt) Lock(ctx context.Context, period time.Duration) error {
 	return a.err
 }
 
-// Retry lets Edit try again, because the node already runs a newer revision than Head.
+// Retry makes Edit try again. Call it if the node already runs a newer revision than Head.
 func (a *Attempt) Retry() error {
 	a.err = errConflict
 	return a.err

@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// wrapEvery is the interval at which a node checks that each of its keys opens the files in the store.
+// wrapEvery is how often a node checks that each of its cluster keys can decrypt the files in the store.
 const wrapEvery = time.Minute
 
 func (k keys) fileKey(id string) string { return string(k) + "filekey/" + id }
@@ -55,8 +55,8 @@ func (r *Replica) Files(ctx context.Context, e Entry) (*sharedfiles.Set, error) 
 	return set, nil
 }
 
-// writeFiles stores the files of the revision after v, unless the head has the same. It returns the deletions of old sets,
-// for the commit.
+// writeFiles stores the files for the revision that follows v, unless the head already has the same set. It returns
+// operations that delete old sets, to be included in the commit.
 func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) (prune []clientv3.Op, err error) {
 	id := set.ID()
 	if id == "" || id == v.head.Files {
@@ -71,9 +71,9 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 	for _, kv := range found[0] {
 		switch old := strings.TrimPrefix(string(kv.Key), r.keys.fileKey("")); {
 		case old == id, old == v.head.Files:
-		case earlier > 1: // that of the head is the last one
+		case earlier > 1: // the head's set takes the last place
 			earlier--
-		case len(prune) < keptTexts: // etcd permits 128 operations; the next commit deletes the others
+		case len(prune) < keptTexts: // etcd permits 128 operations; the next commit deletes the rest
 			prune = append(prune, clientv3.OpDelete(string(kv.Key)), clientv3.OpDelete(r.keys.files(old), clientv3.WithPrefix()))
 		}
 	}
@@ -86,8 +86,8 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 	return prune, nil
 }
 
-// KeysChanged lets exactly the present keys of the cluster open the files in the store. It only logs a failure, because
-// keys can change without a quorum; Run catches up later.
+// KeysChanged rewraps the file keys in the store, so that exactly the current cluster keys can decrypt the files. It
+// only logs a failure, because cluster keys may change while there is no quorum. Run catches up later.
 func (r *Replica) KeysChanged(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
@@ -101,20 +101,22 @@ func (r *Replica) KeysChanged(ctx context.Context) {
 	}
 }
 
-// tendFileKeys repairs what KeysChanged has missed, also after an operator has replaced cluster.key_file.
+// tendFileKeys periodically repairs what KeysChanged has missed, for example after an operator has replaced
+// cluster.key_file.
 func (r *Replica) tendFileKeys(ctx context.Context, v view) {
 	if last := r.rewrapped.Load(); v.head.Files == "" || last != nil && time.Since(*last) < wrapEvery {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
-	if r.rewrap(ctx, false) == nil { // else the next comparison tries again
+	if r.rewrap(ctx, false) == nil { // after an error, the next comparison retries
 		r.rewrapped.Store(new(time.Now()))
 	}
 }
 
-// rewrap wraps the keys of the sets with the secrets of this node: all keys, or those that one of the secrets does not open.
-// The node needs no earlier secret for the set that it runs.
+// rewrap encrypts the file sets' keys with this node's secrets. If all is false, it does so only for keys that one of
+// the secrets cannot decrypt. The node already knows the key of the set that it runs, so it needs no old secret for
+// that one.
 func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	to, found, err := r.get(ctx, clientv3.OpGet(r.keys.fileKey(""), clientv3.WithPrefix()))
 	if err != nil {
@@ -124,7 +126,7 @@ func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	var puts []clientv3.Op
 	for _, kv := range found[0] {
 		name := string(kv.Key)
-		key, _ := sharedfiles.Unwrap(kv.Value, secrets) // nil: another node may have the key
+		key, _ := sharedfiles.Unwrap(kv.Value, secrets) // if this fails, another node may be able to
 		if own != nil && name == r.keys.fileKey(own.ID()) {
 			key = own.Key()
 		}

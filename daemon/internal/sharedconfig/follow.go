@@ -18,14 +18,14 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// Intervals of the comparisons with the store.
+// These intervals pace how the node compares itself with the store.
 const (
-	compareEvery = 10 * time.Second       // a watch on a dead connection reports nothing; also renews the lock
-	retryEvery   = 500 * time.Millisecond // after an error of the store
-	gatherFor    = 200 * time.Millisecond // the longest delay of a revision that others follow
-	rebuildFirst = time.Second            // after a revision that cannot be applied; it doubles each time
-	rebuildMost  = 5 * time.Second        // unless four times the duration of the last attempt is longer
-	createAfter  = 5 * time.Second        // for which gossip must show no store before this node creates one
+	compareEvery = 10 * time.Second       // polls in case the watch's connection is dead; also renews the lock
+	retryEvery   = 500 * time.Millisecond // retry delay after a store error
+	gatherFor    = 200 * time.Millisecond // longest delay before applying a revision when more edits are queued
+	rebuildFirst = time.Second            // first retry delay for a revision that cannot be applied; it doubles
+	rebuildMost  = 5 * time.Second        // maximum of that delay, unless four times the last attempt is longer
+	createAfter  = 5 * time.Second        // how long gossip must show no store before this node creates one
 
 	maxDriftBytes = 600
 )
@@ -34,13 +34,13 @@ const (
 type follower struct {
 	*Replica
 	drift     *api.Drift
-	rejected  Entry // of drift
+	rejected  Entry // the revision that caused drift
 	again     time.Time
-	delay     time.Duration // before again
-	creatable time.Time     // since when this node should create the store; zero: it should not
+	delay     time.Duration // the current retry delay
+	creatable time.Time     // since when this node has qualified to create the store; zero if it does not
 }
 
-// Run applies the newest revision to the node, until ctx ends.
+// Run keeps the node on the newest revision, until ctx ends.
 func (r *Replica) Run(ctx context.Context) {
 	var watches sync.WaitGroup
 	defer watches.Wait()
@@ -69,7 +69,8 @@ func (r *Replica) Run(ctx context.Context) {
 	stop()
 }
 
-// Wake lets Run compare the node with the store, after a change of Local, or of Peers while there is no store. It never blocks.
+// Wake makes Run compare the node with the store. Call it after Local changes, or after Peers changes while there is no
+// store. It never blocks.
 func (r *Replica) Wake() {
 	select {
 	case r.wake <- struct{}{}:
@@ -77,8 +78,8 @@ func (r *Replica) Wake() {
 	}
 }
 
-// runWatch wakes Run when the head changes, and when the watch begins or ends. While further edits wait, it delays
-// that for up to gatherFor, so that the node applies and reports several revisions at once.
+// runWatch wakes Run when the head changes, and when the watch starts or ends. While more edits are queued, it delays
+// the wake-up by up to gatherFor, so that the node applies and reports several revisions at once.
 func (r *Replica) runWatch(ctx context.Context, c *clientv3.Client) {
 	var gathering atomic.Bool
 	wake := func() {
@@ -99,7 +100,8 @@ func (r *Replica) runWatch(ctx context.Context, c *clientv3.Client) {
 	}, r.keys.head(), clientv3.WithCreatedNotify())
 }
 
-// watch passes on the responses of a watch, and repeats it until ctx ends. Events between two watches are lost.
+// watch passes the responses of an etcd watch to receive, and restarts the watch until ctx ends. Events between two
+// watches are lost.
 func watch(ctx context.Context, c *clientv3.Client, receive func([]*clientv3.Event), key string, o ...clientv3.OpOption) {
 	for {
 		for res := range c.Watch(clientv3.WithRequireLeader(ctx), key, o...) {
@@ -124,7 +126,7 @@ func (r *Replica) setState(s State) {
 func (f *follower) pause(err error) time.Duration {
 	switch {
 	case errors.Is(err, api.ErrNoStore) && f.o.Local().Revision.IsZero():
-		return time.Hour // the cluster has its objects in files
+		return time.Hour // the cluster keeps its objects in configuration files
 	case errors.Is(err, api.ErrNoStore) && f.creatable.IsZero():
 		return compareEvery
 	case err != nil:
@@ -137,7 +139,7 @@ func (f *follower) pause(err error) time.Duration {
 
 // compare brings the node or the store up to date, and reports the result.
 func (f *follower) compare(ctx context.Context) error {
-	own := f.o.Local() // before the read, so that the head is older only if the store lost it
+	own := f.o.Local() // taken before the read, so that an older head means that the store lost data
 	v, err := f.read(ctx)
 	if errors.Is(err, api.ErrNoStore) {
 		return errors.Join(err, f.create(ctx, own))
@@ -145,7 +147,7 @@ func (f *follower) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if own.Revision.Unrelated(v.head.Revision) { // either one may be the only copy of a configuration, so the operator decides
+	if own.Revision.Unrelated(v.head.Revision) { // either may be the only copy of a configuration, so the operator must decide
 		f.drift = &api.Drift{Document: v.head.Generation, Text: ErrUnrelated.Error()}
 		f.rejected, f.again = Entry{}, time.Now().Add(compareEvery)
 		return f.report(ctx, v)
@@ -162,7 +164,7 @@ func (f *follower) compare(ctx context.Context) error {
 	return f.report(ctx, v)
 }
 
-// apply switches the node to the head. After a failure it tries again, soon at first, because the cause may be
+// apply switches the node to the head revision. After a failure it retries with backoff, because the cause may be
 // temporary.
 func (f *follower) apply(ctx context.Context, head Document) {
 	if !f.o.Local().Needs(head) {
@@ -195,21 +197,21 @@ func (f *follower) tendLock(ctx context.Context, v view) {
 	defer cancel()
 	if !f.o.Local().Trial {
 		select {
-		case f.editing <- struct{}{}: // the edit that took the lock has ended
+		case f.editing <- struct{}{}: // wait until the edit that took the lock has ended
 			defer func() { <-f.editing }()
 		case <-ctx.Done():
 			return
 		}
 	}
 	if f.o.Local().Trial {
-		_, _ = v.client.KeepAliveOnce(ctx, v.lease) // if the lock expires, the confirmation still compares the head
+		_, _ = v.client.KeepAliveOnce(ctx, v.lease) // if the lock expires, the confirmation still checks that the head is unchanged
 	} else {
 		revoke(v.client, v.lease)
 	}
 }
 
-// offer writes the shared configuration of this node to a store that lacks it: a new store, or one from a backup. The revision
-// keeps its name, so that numbers never go back.
+// offer writes this node's shared configuration to a store that lacks it, such as a new store or one restored from a
+// backup. The revision keeps its name, so that numbers never go backwards.
 func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
 		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")
@@ -217,7 +219,7 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the configuration of " + f.o.Node, Offered: true}, own.Text}
 	if d.Incarnation == 0 {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
-		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // it has one from an earlier store
+		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // keep the origin from an earlier store, if any
 	}
 	switch err := f.write(ctx, v, d, own.Files); {
 	case err == nil:
@@ -229,7 +231,8 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	return nil
 }
 
-// create starts a store for a shared configuration that has none, such as that of a node that was alone.
+// create starts a store for a shared configuration that has none, for example after a standalone node has been joined
+// by others.
 func (f *follower) create(ctx context.Context, own Local) error {
 	switch {
 	case f.Alone() || !creates(f.o.Node, own, f.o.Peers(), f.o.Seeds):
@@ -249,8 +252,8 @@ func (f *follower) create(ctx context.Context, own Local) error {
 	return nil
 }
 
-// creates reports whether this node creates the store: it has the newest shared configuration, and the lowest name among those
-// with that shared configuration.
+// creates reports whether this node is the one to create the store. That is the node with the newest shared
+// configuration, and the lowest name breaks a tie.
 func creates(self string, own Local, peers []Peer, seeds int) bool {
 	return !own.Revision.IsZero() && seesMajority(peers, seeds) && !slices.ContainsFunc(peers, func(p Peer) bool {
 		order := p.Runs.Compare(own.Revision)
@@ -258,7 +261,8 @@ func creates(self string, own Local, peers []Peer, seeds int) bool {
 	})
 }
 
-// seesMajority is a condition for a new store, so that two sides of a partition do not both create one.
+// seesMajority reports whether most nodes are alive. Creating a store requires this, so that both sides of a partition
+// cannot each create one.
 func seesMajority(peers []Peer, seeds int) bool {
 	alive := 1
 	for _, p := range peers {

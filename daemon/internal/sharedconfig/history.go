@@ -7,7 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Head returns the newest revision. It has every edit that was acknowledged before the call.
+// Head returns the newest revision. It includes every edit that was acknowledged before the call.
 func (r *Replica) Head(ctx context.Context) (Document, error) {
 	if err := r.checkQuorum(ctx); err != nil {
 		return Document{}, err
@@ -35,7 +35,7 @@ func (r *Replica) History(ctx context.Context) ([]Entry, error) {
 	return all, nil
 }
 
-// Text returns the text of an entry of the history, or ErrNotKept.
+// Text returns the text of a history entry, or ErrNotKept.
 func (r *Replica) Text(ctx context.Context, e Entry) ([]byte, error) {
 	c, _, err := r.o.Store.Client()
 	if err != nil {

@@ -14,12 +14,12 @@ const (
 	execRights  = readRights | unix.LANDLOCK_ACCESS_FS_EXECUTE
 	writeRights = (firstRights | unix.LANDLOCK_ACCESS_FS_REFER | unix.LANDLOCK_ACCESS_FS_TRUNCATE) &^
 		(unix.LANDLOCK_ACCESS_FS_EXECUTE | unix.LANDLOCK_ACCESS_FS_MAKE_CHAR | unix.LANDLOCK_ACCESS_FS_MAKE_BLOCK)
-	// fileRights are those that a rule for a single file can have.
+	// fileRights are the Landlock rights that apply to a single file, as opposed to a directory.
 	fileRights = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_WRITE_FILE | unix.LANDLOCK_ACCESS_FS_EXECUTE |
 		unix.LANDLOCK_ACCESS_FS_TRUNCATE
 )
 
-// Check reports the first path that the user of this process cannot use as declared.
+// Check returns an error for the first path that this process's user cannot access as declared.
 func (g Grants) Check() error {
 	for _, list := range []struct {
 		field string
@@ -35,7 +35,7 @@ func (g Grants) Check() error {
 	return nil
 }
 
-// rights returns the rights of Landlock by path.
+// rights maps each granted path to its Landlock rights.
 func (g Grants) rights() map[string]uint64 {
 	all := map[string]uint64{}
 	add := func(rights uint64, paths ...string) {
@@ -46,7 +46,7 @@ func (g Grants) rights() map[string]uint64 {
 	add(readRights, g.Read...)
 	add(writeRights, g.Write...)
 	add(execRights, g.Exec...)
-	if len(g.Exec) > 0 { // what os/exec, the dynamic linker and most runtimes open
+	if len(g.Exec) > 0 { // add the paths that os/exec, the dynamic linker and most runtimes open
 		add(execRights, "/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/local/lib")
 		add(readRights, "/etc/ld.so.cache", "/dev/urandom", "/proc")
 		add(writeRights, os.DevNull)

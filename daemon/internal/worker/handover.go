@@ -14,17 +14,18 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// An old worker sends its connections directly to a new one. The supervisor connects them by a socket pair, so the handover
-// continues if the supervisor exits. The sender keeps duplicates of a batch until the receiver replies.
+// An old worker sends its connections directly to a new one, over a socket pair that the supervisor sets up. The
+// handover therefore continues if the supervisor exits. Connections travel in groups (proxy.Handover), several to a
+// batch. The sender keeps its own descriptors for a batch until the receiver replies.
 //
-// A connection must never have two holders: with TLS, both would encrypt under the same nonces. Each side decides by what
-// it can prove about the other:
+// Two workers must never serve the same connection, because with TLS both would encrypt using the same nonces. Each
+// side acts only on what it can prove about the other:
+//   - The receiver serves a group only if it has written its whole reply, or the sender has closed the socket pair.
+//   - The sender resumes serving a group only if the reply rejects it, if it could not write the whole batch, or if the
+//     receiver has closed the pair without a complete reply. The sender closes the pair first only after it has given
+//     up the batch.
 //
-//   - The receiver serves a group only if it has written the whole reply, or the sender has closed the pair.
-//   - The sender serves a group again only if the reply rejects it, if it could not write the whole batch, or if the receiver
-//     has closed the pair without a whole reply. It closes the pair first only after it has given the batch up.
-//
-// In every other case both close their descriptors, and the connections end.
+// In every other case both sides close their descriptors, and the connections end.
 
 // handoverServer is a Server that can hand over connections; see proxy.Proxy.
 type handoverServer interface {
@@ -37,26 +38,26 @@ type handoverServer interface {
 	Cancel(*proxy.Handover)
 }
 
-// The messages of the sender.
+// These are the operations that the sender uses.
 const (
 	opBatch   = "connections"
-	opSockets = "sockets" // the first descriptors of the next batch, if one message cannot have all; it gets no reply
+	opSockets = "sockets" // carries descriptors for the next batch that do not fit into its message; gets no reply
 )
 
-// batch has the results of proxy.Handover.Encode. Its descriptors are those of all entries, in order. The first batch is
-// empty, and its reply names the formats.
+// batch carries groups of connections, each encoded by proxy.Handover.Encode. The message's descriptors are those of
+// all groups, in order. The first batch is empty, and the reply to it names the formats that the receiver can read.
 type batch struct {
 	Connections []json.RawMessage `json:"connections"`
 }
 
-// batchReply lists the rejected entries of a batch by index, with the reason of the first.
+// batchReply lists the indexes of a batch's rejected entries, and the reason for the first of them.
 type batchReply struct {
 	Rejected []int    `json:"refused,omitempty"`
 	Why      string   `json:"why,omitempty"`
-	Reads    []string `json:"reads,omitempty"` // for an empty batch
+	Reads    []string `json:"reads,omitempty"` // the supported formats, in reply to an empty batch
 }
 
-// peerConn returns a connection on the descriptor of a message.
+// peerConn returns a connection to another worker, over the descriptor that came with m.
 func peerConn(m control.Message) (*control.Conn, error) {
 	if len(m.Fds) != 1 {
 		return nil, fmt.Errorf("%d descriptors for a handover; expected 1", len(m.Fds))
@@ -93,11 +94,12 @@ func (p *process) receiveConnections(m control.Message) error {
 	return nil
 }
 
-// maxGrownTable is the number of descriptors for which a receiver makes room at once: 2 MiB of the kernel's memory.
+// maxGrownTable is the largest descriptor table that a receiver allocates in advance. It takes 2 MiB of kernel memory.
 const maxGrownTable = 1 << 18
 
-// growDescriptorTable precedes the first batch. Each time the kernel doubles the table of a process with threads, it waits
-// for an RCU grace period of 10 ms or more, and the connections of a batch would pause for that time.
+// growDescriptorTable enlarges the descriptor table before the first batch arrives. Each time the kernel doubles the
+// table of a multi-threaded process, it waits for an RCU grace period of 10 ms or more, and the connections in a batch
+// would pause for that long.
 func growDescriptorTable() {
 	var files unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) != nil {
@@ -115,7 +117,7 @@ type pair interface {
 	Close()
 }
 
-// runReceive ends when the sending worker has closed the pair.
+// runReceive imports batches until the sending worker closes the pair.
 func (p *process) runReceive(c pair, server handoverServer) {
 	defer c.Close()
 	for {
@@ -133,7 +135,7 @@ func (p *process) runReceive(c pair, server handoverServer) {
 		for _, h := range taken {
 			if err == nil || isClosedByPeer(err) {
 				server.Import(h)
-			} else { // the sender will take the end of the pair for a rejection
+			} else { // the sender will treat the closed pair as a rejection
 				h.Close()
 				server.Cancel(h)
 			}
@@ -148,8 +150,8 @@ func isClosedByPeer(err error) bool {
 	return errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET)
 }
 
-// receiveBatch returns the next batch with all its descriptors, which the caller also owns after an error. The limit of open
-// files bounds them.
+// receiveBatch returns the next batch with all its descriptors. The caller owns them, even after an error. Their number
+// is bounded only by the limit on open files.
 func receiveBatch(c pair) (control.Message, error) {
 	var fds []int
 	for {
@@ -162,7 +164,8 @@ func receiveBatch(c pair) (control.Message, error) {
 	}
 }
 
-// reserveBatch closes the groups that the server rejects, and returns the others.
+// reserveBatch asks the server to make room for each group. It returns the accepted groups, and closes the rejected
+// ones.
 func reserveBatch(server handoverServer, b batch, fds []int) (reply batchReply, taken []*proxy.Handover) {
 	if len(b.Connections) == 0 {
 		reply.Reads = proxy.SupportedFormats.Names()
@@ -170,7 +173,7 @@ func reserveBatch(server handoverServer, b batch, fds []int) (reply batchReply, 
 	var misaligned error
 	for i, text := range b.Connections {
 		h, n, err := proxy.DecodeHandover(text, fds)
-		if n == 0 && err != nil { // the next entries would get the sockets of this one
+		if n == 0 && err != nil { // reject the rest too, which would get this entry's sockets
 			misaligned = err
 		}
 		if err = cmp.Or(misaligned, err); err == nil {

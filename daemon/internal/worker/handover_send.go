@@ -13,22 +13,24 @@ import (
 )
 
 const (
-	maxBatchBytes = 4 << 20 // before its last group, which proxy.Handover.Encode bounds
+	maxBatchBytes = 4 << 20 // may be exceeded by one group, whose size proxy.Handover.Encode limits
 	replyTimeout  = 10 * time.Second
-	// peerTimeout bounds the wait for another receiver. A running supervisor detects the death of one at once.
+	// peerTimeout limits the wait for a replacement receiver. It can be short, because a running supervisor notices at
+	// once when a receiver dies.
 	peerTimeout = 3 * time.Second
 )
 
-// connSender hands over the connections of a worker. The event loops fill its queue, up to the bound of proxy.Proxy.Export.
+// connSender hands over a worker's connections. The event loops fill its queue, up to the limit that proxy.Proxy.Export
+// sets.
 type connSender struct {
 	process *process
 	server  handoverServer
 	wake    chan struct{}
-	peers   chan *control.Conn // the newest receiver, which replaces the current one; process.mu guards its writes
+	peers   chan *control.Conn // delivers a newer receiver to replace the current one; send only under process.mu
 
 	mu     sync.Mutex // guards the fields below
 	queue  []*proxy.Handover
-	isOpen bool // a receiver waits for the queue
+	isOpen bool // a receiver is ready for the queued connections
 }
 
 // sendConnections starts to hand over all connections that can move, or replaces the receiver.
@@ -60,7 +62,7 @@ func (p *process) sendTo(server handoverServer, c *control.Conn) {
 	p.sender.peers <- c
 }
 
-// run serves one receiver after the other, until there is none.
+// run sends to one receiver after another, until none is left.
 func (g *connSender) run() {
 	for peer := g.nextPeer(); peer != nil; {
 		next, err := g.serve(peer)
@@ -93,7 +95,7 @@ func (g *connSender) nextPeer() *control.Conn {
 	return nil
 }
 
-// serve sends batches to a receiver, until that fails or there is a newer one.
+// serve sends batches to peer until that fails or a newer receiver arrives.
 func (g *connSender) serve(peer *control.Conn) (newer *control.Conn, err error) {
 	hello, err := exchange(peer, batch{}, nil, replyTimeout)
 	if err != nil {
@@ -119,7 +121,7 @@ func (g *connSender) serve(peer *control.Conn) (newer *control.Conn, err error) 
 	}
 }
 
-// enqueue is called by the event loops.
+// enqueue queues a group for sending, or gives it back if there is no receiver. The event loops call it.
 func (g *connSender) enqueue(h *proxy.Handover) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -134,11 +136,12 @@ func (g *connSender) enqueue(h *proxy.Handover) {
 func (g *connSender) signal() {
 	select {
 	case g.wake <- struct{}{}:
-	default: // serve has a token already
+	default: // a signal is already pending
 	}
 }
 
-// setOpen opens or closes the queue. Its connections return to the server, so that they do not wait for a receiver.
+// setOpen opens or closes the queue. Any queued connections go back to the server, so that they do not stall while
+// there is no receiver.
 func (g *connSender) setOpen(open bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -173,7 +176,7 @@ func (g *connSender) nextBatch(reads proxy.Formats) (all []*proxy.Handover, b ba
 	return all, b
 }
 
-// errInDoubt: the receiver may serve the batch.
+// errInDoubt means that the sender cannot tell whether the receiver has started serving a batch.
 var errInDoubt = errors.New("the new worker did not confirm a batch, so this worker has given it up")
 
 // send hands over one batch, and tells the server the result for each group.
@@ -201,7 +204,8 @@ func (g *connSender) send(peer *control.Conn, all []*proxy.Handover, b batch, ti
 	return err
 }
 
-// exchange sends a batch and returns its reply. After any error but errInDoubt, the receiver does not serve the batch.
+// exchange sends a batch and returns the reply. After any error other than errInDoubt, it is certain that the receiver
+// does not serve the batch.
 func exchange(peer *control.Conn, b batch, fds []int, timeout time.Duration) (reply batchReply, err error) {
 	for ; len(fds) > control.MaxFDs; fds = fds[control.MaxFDs:] {
 		if err := peer.Send(control.Message{ID: 1, Op: opSockets}, nil, fds[:control.MaxFDs]); err != nil {

@@ -15,17 +15,17 @@ import (
 
 const (
 	heartbeatEvery = 250 * time.Millisecond
-	servingWithin  = time.Second // age at which an event loop still counts as running
+	servingWithin  = time.Second // an event loop counts as running if it ran this recently
 )
 
-// heartbeat is shared memory with the time of the last run, in monotonic ns. All workers
-// write to it.
+// heartbeat is shared memory that holds the last time at which an event loop ran, in monotonic ns. All workers write to
+// it.
 type heartbeat struct {
 	memory []byte
 	word   *uint64
 }
 
-// mapHeartbeat maps the array; the running writer switches to it.
+// mapHeartbeat maps the heartbeat array, and starts runHeartbeat or switches it to the new mapping.
 func (p *process) mapHeartbeat(fds []int) error {
 	if len(fds) != 1 {
 		return fmt.Errorf("%d descriptors for a heartbeat page; expected 1", len(fds))
@@ -42,7 +42,7 @@ func (p *process) mapHeartbeat(fds []int) error {
 	return nil
 }
 
-// runHeartbeat writes until the process ends.
+// runHeartbeat periodically writes the current time while any event loop is running, until the process exits.
 func (p *process) runHeartbeat() {
 	for range time.Tick(heartbeatEvery) {
 		for _, last := range p.server.LastIterations() {

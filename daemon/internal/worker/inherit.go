@@ -30,7 +30,7 @@ func controlListener() (*net.UnixListener, error) {
 	return l.(*net.UnixListener), nil
 }
 
-// inheritedCache returns the memory that the supervisor passed to this process; nil: none.
+// inheritedCache returns the shared cache memory that the supervisor passed to this process, or nil.
 func inheritedCache() *os.File {
 	if os.Getenv(control.CacheVariable) == "" {
 		return nil
@@ -56,8 +56,8 @@ func inheritedDisks() (disks []proxy.CacheDisk, description string) {
 	return disks, description
 }
 
-// inheritedLimits returns the memory that the supervisor passed to this process, and its
-// descriptor; nil: none.
+// inheritedLimits returns the shared rate limit memory that the supervisor passed to this process, and its descriptor.
+// The file is nil if there is none.
 func inheritedLimits() (*os.File, int) {
 	fd, err := strconv.Atoi(os.Getenv(control.LimitsVariable))
 	os.Unsetenv(control.LimitsVariable)

@@ -14,24 +14,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// systemPaths are the files and directories that a worker may read. They have no secrets, and the
-// proxy or the standard library opens them on demand. The supervisor reads all other files.
+// systemPaths are the files and directories that every worker may read. They contain no secrets, and the proxy or the
+// standard library opens them on demand. The supervisor reads all other files on the workers' behalf.
 var systemPaths = []string{
 	// Limits and usage of memory and sockets.
 	"/proc/self", "/proc/sys/net", "/sys/fs/cgroup",
-	// Names of log servers, of collectors, and in custom filters. resolv.conf may be a link into /run.
+	// For resolving host names of log servers and collectors, and in custom filters. resolv.conf may be a link into
+	// /run.
 	hostsFile, resolverFile, "/etc/nsswitch.conf", "/etc/services", "/etc/protocols", "/run/systemd/resolve", "/run/resolvconf",
-	// The CAs of crypto/x509, with the targets of their links. Private keys are beside these directories.
+	// The CA certificates for crypto/x509, and the targets of their links. The parent directories are excluded, because
+	// they hold private keys.
 	"/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust", "/etc/ca-certificates",
 	"/var/lib/ca-certificates", "/usr/share/ca-certificates", "/usr/local/share/ca-certificates",
-	// Packages time and mime.
+	// For packages time and mime.
 	"/usr/share/zoneinfo", "/usr/share/mime", "/etc/mime.types",
 }
 
 // Rights and flags of landlock(7), with the version of the ABI that introduced them.
 const (
 	readRights  = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_READ_DIR
-	firstRights = unix.LANDLOCK_ACCESS_FS_MAKE_SYM<<1 - 1 // all of version 1
+	firstRights = unix.LANDLOCK_ACCESS_FS_MAKE_SYM<<1 - 1 // all the rights in ABI version 1
 	referABI    = 2
 	truncateABI = 3
 	threadsABI  = 8
@@ -46,10 +48,10 @@ func landlockABI() (int, error) {
 	return int(abi), nil
 }
 
-// restrictFiles lets this process open only systemPaths, for reading, and the paths of g. Its descriptors and
-// memory files are not affected. Landlock also denies it the memory and descriptors of all other processes.
+// restrictFiles confines this process to reading systemPaths and to the paths in g. Descriptors that are already open
+// and memory files are not affected. Landlock also denies access to the memory and descriptors of all other processes.
 func restrictFiles(abi int, g Grants) error {
-	_, _ = time.Now().Zone() // loads the local zone, which TZ may name by any path
+	_, _ = time.Now().Zone() // load the local time zone now, since TZ may name any path
 	rights := unix.LandlockRulesetAttr{Handled_access_fs: firstRights}
 	if abi >= referABI { // otherwise no file can move to another directory
 		rights.Handled_access_fs |= unix.LANDLOCK_ACCESS_FS_REFER
@@ -83,16 +85,16 @@ func restrictFiles(abi int, g Grants) error {
 	return nil
 }
 
-// errCgo: neither the kernel nor the runtime can restrict all threads.
+// errCgo means that neither the kernel nor the Go runtime can apply Landlock to all threads.
 var errCgo = errors.New("before Linux 7.0, it needs a build with CGO_ENABLED=0")
 
-// permit adds a rule for a file, or for all below a directory. It skips a path that it cannot reach.
+// permit adds a rule for a file, or for everything below a directory. It skips a path that it cannot open.
 func permit(rules uintptr, path string, rights uint64) error {
 	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil
 	}
-	if !strings.HasPrefix(path, "/proc/") { // a rule belongs to an inode, and procfs replaces those that are not open
+	if !strings.HasPrefix(path, "/proc/") { // keep procfs paths open, or their inodes would be replaced and lose the rule
 		defer unix.Close(fd)
 	}
 	var st unix.Stat_t

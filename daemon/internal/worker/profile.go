@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// maxProfile, in bytes, lets a profile fit into a message.
+// maxProfile limits a profile's size in bytes, so that it fits into a message.
 const maxProfile = 16 << 20
 
 // runProfile records a profile and replies.
@@ -51,7 +51,7 @@ func recordProfile(kind string, length time.Duration) ([]byte, error) {
 		time.Sleep(length)
 		runtime.SetMutexProfileFraction(before)
 	case "heap", "allocs":
-		runtime.GC() // they show the state at the last collection, and a worker collects rarely
+		runtime.GC() // these profiles show the state at the last collection, which may be long ago
 	case "goroutine":
 	default:
 		return nil, fmt.Errorf("it has no profile %q", kind)

@@ -19,8 +19,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// handle executes one request of the supervisor. Configurations and profiles are made in the
-// background, so that pings get their replies.
+// handle executes one request from the supervisor. Configurations are built and profiles recorded in the background, so
+// that pings still get replies.
 func (p *process) handle(c *control.Conn, m control.Message) {
 	if m.Fault != nil { // the kernel dropped some of its descriptors
 		p.answer(c, m, nil, nil, m.Fault.Err())
@@ -56,8 +56,8 @@ func (p *process) runPrepare(c *control.Conn, m control.Message) {
 	p.answer(c, m, nil, nil, err)
 }
 
-// isCurrent reports whether c belongs to the current supervisor. A late request of an
-// earlier one must not undo a change of its successor.
+// isCurrent reports whether c belongs to the current supervisor. A late request from an earlier supervisor must not
+// undo its successor's changes.
 func (p *process) isCurrent(c *control.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -151,7 +151,7 @@ func (p *process) executeForSockets(m control.Message) (body any, fds []int, err
 	return nil, nil, fmt.Errorf("this worker (lbd %s) does not support the operation %q", p.program.Version, m.Op)
 }
 
-// descriptor returns a descriptor that the process keeps open.
+// descriptor returns the requested descriptor, if it is one that the process keeps open for supervisors.
 func (p *process) descriptor(m control.Message) (fds []int, err error) {
 	err = with(m, func(fd int) error {
 		if !p.id.keeps(fd) {
@@ -183,7 +183,7 @@ func (p *process) connections(m control.Message) (found stats.Connections, err e
 	return found, err
 }
 
-// with decodes the body of a request for do.
+// with decodes a request's body, and passes it to do.
 func with[T any](m control.Message, do func(T) error) error {
 	var body T
 	if err := json.Unmarshal(m.Body, &body); err != nil {
@@ -232,7 +232,8 @@ func (p *process) prepare(by *control.Conn, d control.PackedConfig, fds []int) e
 	return nil
 }
 
-// parse returns the configuration in use if only files differ, such as the discovered backends.
+// parse parses a configuration. It reuses the running one if the text is the same and only files differ, such as the
+// list of discovered backends.
 func (p *process) parse(d control.PackedConfig) (*config.Config, error) {
 	p.mu.Lock()
 	same := p.serving != nil && p.serving.File == d.File && bytes.Equal(p.serving.Text, d.Text)
@@ -341,15 +342,14 @@ func (p *process) accept(slots []control.SlotThread) error {
 	return p.updateAccepting()
 }
 
-// updateAccepting lets the event loops accept on exactly the sockets of acceptedSlots. The
-// caller holds mu.
+// updateAccepting makes the event loops accept on exactly the slots that acceptedSlots returns. The caller holds mu.
 func (p *process) updateAccepting() error {
 	want := p.sockets.wanted(p.acceptedSlots())
 	return p.sockets.acceptOn(p.server, want)
 }
 
-// acceptedSlots returns the thread of each slot to accept on: the assigned slots, or all
-// without a supervisor.
+// acceptedSlots maps each slot on which this worker should accept to its thread. These are the assigned slots, or all
+// slots if the worker has lost its supervisor.
 func (p *process) acceptedSlots() map[int]int {
 	out := map[int]int{}
 	if p.draining || !p.active {

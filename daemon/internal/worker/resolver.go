@@ -17,11 +17,11 @@ const (
 	resolverFile = "/etc/resolv.conf"
 )
 
-// savedResolver has the contents of hostsFile and resolverFile from the start of the worker.
+// savedResolver holds the contents that hostsFile and resolverFile had when the worker started.
 //
-// A rule of Landlock belongs to an inode, so a worker loses a file that an editor or a DHCP client
-// replaces, and package net would then treat it as empty. A rule for all of /etc would expose the
-// configuration of lbd.
+// A Landlock rule is tied to an inode, so a worker loses access to a file when an editor or a DHCP client replaces it.
+// Package net would then treat the file as empty. A rule for all of /etc would avoid that, but would expose lbd's
+// configuration.
 type savedResolver struct {
 	paths  []string
 	hosts  map[string][]netip.Addr // by canonical name
@@ -50,7 +50,7 @@ func saveResolver(hostsPath, configPath string) *savedResolver {
 	return r
 }
 
-// dial implements net.Resolver.Dial. After the loss of a file, r takes the place of the server.
+// dial implements net.Resolver.Dial. Once access to one of the files is lost, r answers the queries itself.
 func (r *savedResolver) dial(ctx context.Context, network, server string) (net.Conn, error) {
 	if !slices.ContainsFunc(r.paths, isDenied) {
 		return new(net.Dialer).DialContext(ctx, network, server)

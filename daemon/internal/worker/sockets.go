@@ -11,26 +11,26 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// socketStore has the listening sockets of a worker process: duplicates of all sockets of
-// the node, and a second duplicate of those that a loop accepts on.
+// socketStore holds a worker's listening sockets. It has a duplicate of each of the node's sockets, and a second
+// duplicate of those on which an event loop accepts.
 type socketStore struct {
 	stored    map[control.SocketName]int
 	running   map[control.SocketName]accepting
-	listeners map[netip.AddrPort]string // name of the listener by its address
+	listeners map[netip.AddrPort]string // maps an address to its listener's name
 }
 
 // accepting is a socket that an event loop accepts on.
 type accepting struct {
 	thread   int
 	listener string
-	fd       int // belongs to the proxy
+	fd       int // owned by the proxy
 }
 
 func newSocketStore() socketStore {
 	return socketStore{map[control.SocketName]int{}, map[control.SocketName]accepting{}, map[netip.AddrPort]string{}}
 }
 
-// add stores a socket. It closes a second duplicate of the same one.
+// add stores a socket. If the name is already stored, it closes fd instead.
 func (s *socketStore) add(name control.SocketName, fd int) {
 	if _, twice := s.stored[name]; twice {
 		unix.Close(fd)
@@ -76,7 +76,7 @@ func (s *socketStore) list() (names []control.SocketName, fds []int) {
 	return names, fds
 }
 
-// wanted returns the sockets to accept on, for a thread per slot.
+// wanted returns the sockets to accept on. threads maps each slot to its thread.
 func (s *socketStore) wanted(threads map[int]int) map[control.SocketName]accepting {
 	out := map[control.SocketName]accepting{}
 	for name := range s.stored {
@@ -88,7 +88,7 @@ func (s *socketStore) wanted(threads map[int]int) map[control.SocketName]accepti
 	return out
 }
 
-// acceptOn starts to accept on new sockets, then stops on those that want lacks.
+// acceptOn starts accepting on the new sockets in want, and then stops accepting on those that are not in it.
 func (s *socketStore) acceptOn(server Server, want map[control.SocketName]accepting) error {
 	var errs []error
 	var stop []accepting

@@ -6,7 +6,7 @@ import "golang.org/x/sys/unix"
 
 // permittedCalls are the system calls that a worker may make with any arguments.
 var permittedCalls = []uint32{
-	// The event loops come first, because earlier kernels run the program for each call.
+	// The event loops' calls come first, because older kernels run the filter on every call.
 	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_EPOLL_PWAIT, unix.SYS_EPOLL_CTL, unix.SYS_FUTEX,
 	unix.SYS_RECVFROM, unix.SYS_RECVMSG, unix.SYS_RECVMMSG, unix.SYS_SENDTO, unix.SYS_SENDMSG, unix.SYS_SENDMMSG,
 	unix.SYS_SENDFILE, unix.SYS_ACCEPT4, unix.SYS_CLOSE,
@@ -15,7 +15,8 @@ var permittedCalls = []uint32{
 	unix.SYS_GETPEERNAME, unix.SYS_GETSOCKOPT, unix.SYS_SPLICE, unix.SYS_PIPE2, unix.SYS_EPOLL_CREATE1,
 	unix.SYS_EPOLL_PWAIT2, unix.SYS_EVENTFD2, unix.SYS_PPOLL, unix.SYS_PSELECT6, unix.SYS_INOTIFY_INIT1,
 	unix.SYS_INOTIFY_ADD_WATCH, unix.SYS_INOTIFY_RM_WATCH,
-	// Files, within the rules of restrictFiles. Those do not cover changes of modes and times.
+	// Files, subject to restrictFiles. Calls that change modes and times are left out, because Landlock does not cover
+	// them.
 	unix.SYS_OPENAT, unix.SYS_OPENAT2, unix.SYS_READV, unix.SYS_PREAD64, unix.SYS_PWRITE64, unix.SYS_PREADV,
 	unix.SYS_PWRITEV, unix.SYS_PREADV2, unix.SYS_PWRITEV2, unix.SYS_LSEEK, unix.SYS_FLOCK, unix.SYS_DUP,
 	unix.SYS_DUP3, unix.SYS_FSTAT, unix.SYS_NEWFSTATAT, unix.SYS_STATX, unix.SYS_STATFS, unix.SYS_FSTATFS,
@@ -39,7 +40,7 @@ var permittedCalls = []uint32{
 	unix.SYS_SYSINFO, unix.SYS_UNAME,
 }
 
-// writeCalls are the further calls of a program that writes files.
+// writeCalls are the additional system calls permitted to a program that declares writable paths.
 var writeCalls = []uint32{
 	unix.SYS_FCHMOD, unix.SYS_FCHMODAT, unix.SYS_FCHMODAT2, unix.SYS_FCHOWN, unix.SYS_UTIMENSAT, unix.SYS_LINKAT, unix.SYS_SYMLINKAT,
 	unix.SYS_TRUNCATE, unix.SYS_UMASK,

@@ -50,8 +50,8 @@ type Server interface {
 	Run(context.Context) error
 	Drain(deadline, end time.Time)
 	Done() <-chan struct{}
-	Flush()                      // is called once, after the drain
-	LastIterations() []time.Time // of each event loop
+	Flush()                      // called once, after the drain
+	LastIterations() []time.Time // when each event loop last ran
 	Stats() stats.Stats
 	FailedRequests() []stats.FailedRequest // the last failed requests
 	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error)
@@ -60,19 +60,19 @@ type Server interface {
 	CertificateRequests() []stats.CertificateRequest
 	Served(id lb.BackendID, within time.Duration) bool
 	PurgeCache(context.Context, api.CachePurge) error
-	PurgesRecorded() bool // by the disks of the cache
+	PurgesRecorded() bool // whether the cache's disks have recorded the purges
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
 }
 
-// Start is the input of a new worker process, before it has a configuration.
+// Start holds what a new worker process is given before it has a configuration.
 type Start struct {
 	Name    string // "set.index"
 	Threads int
-	Access  *os.File          // nil: no access log
+	Access  *os.File          // nil without an access log
 	Flight  []byte            // memory of the flight recorder, which outlives the process
-	Cache   *os.File          // memory of the cache, which all workers share; nil: none
-	Disks   []proxy.CacheDisk // that extend this memory
-	Limits  *os.File          // memory for limits, which all workers share; nil: none
+	Cache   *os.File          // cache memory shared by all workers, or nil
+	Disks   []proxy.CacheDisk // the disks that extend Cache
+	Limits  *os.File          // rate limit memory shared by all workers, or nil
 	Log     *slog.Logger
 }
 
@@ -86,14 +86,13 @@ type Program struct {
 
 // Timeouts of a worker process.
 const (
-	orphanTimeout = 30 * time.Second // without a supervisor, before the worker serves anything
-	exitGrace     = 2 * time.Second  // after the end of a drain
-	byeTimeout    = 10 * time.Second // for the next supervisor, which receives the final counters
-	flushTimeout  = time.Second      // for the last log lines and spans
+	orphanTimeout = 30 * time.Second // wait for a supervisor before exiting, if the worker is not serving yet
+	exitGrace     = 2 * time.Second  // extra time to exit after the drain deadline
+	byeTimeout    = 10 * time.Second // wait for the next supervisor, to send it the final counters
+	flushTimeout  = time.Second      // wait for the last log lines and spans to be written
 )
 
-// arguments are those of the command line, and the descriptors that the process opens
-// itself.
+// arguments holds the worker's command-line arguments, and the descriptors that it keeps for supervisors.
 type arguments struct {
 	set, index, processes, threads, owner int
 	user                                  privilege.User
@@ -101,13 +100,13 @@ type arguments struct {
 	crash                                 int      // descriptor of the start log, which receives crashes
 	flight                                int      // descriptor of the flight recorder
 	cache                                 int      // descriptor of the cache's memory
-	disks                                 string   // timeouts of its disks
+	disks                                 string   // the cache disks' timeouts, as in control.DisksVariable
 	limits                                int      // descriptor of the memory for limits
-	folders                               []string // directories that it may read, to serve their files
-	unconfined                            string   // error of confine
+	folders                               []string // directories from which it may serve files
+	unconfined                            string   // the error from confine, if any
 }
 
-// keeps reports whether the process keeps a descriptor for supervisors.
+// keeps reports whether fd is one of the descriptors that supervisors may request.
 func (i arguments) keeps(fd int) bool {
 	isDisk := fd >= control.FDDisks && fd < control.FDDisks+len(strings.Fields(i.disks))
 	return isDisk || fd > 0 && slices.Contains([]int{control.FDBinary, i.crash, i.flight, i.cache, i.limits}, fd)
@@ -121,37 +120,37 @@ type process struct {
 	id      arguments
 	server  Server
 	log     *slog.Logger
-	level   *slog.LevelVar // of log, from the configuration
+	level   *slog.LevelVar // log's level, set from the configuration
 	started time.Time
-	exit    chan int // exit code; the first one counts
+	exit    chan int // receives exit codes; the first one wins
 
 	preparing sync.Mutex // one configuration is built at a time
 	profiling sync.Mutex // one profile is recorded at a time
-	executing sync.Mutex // one request is executed at a time, and none of a replaced supervisor
+	executing sync.Mutex // serialises requests, and excludes them while the supervisor changes
 
 	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
 
 	mu         sync.Mutex    // guards the fields below
-	supervisor *control.Conn // nil: none is connected
-	detaching  bool          // the supervisor has announced that it disconnects
+	supervisor *control.Conn // nil while none is connected
+	detaching  bool          // the supervisor has announced that it will disconnect
 	orphaned   bool          // the supervisor has gone, and no other one has connected yet
 	active     bool          // a supervisor has assigned slots to the worker
 	draining   bool          // the worker drains
-	sender     *connSender   // sends live connections to a new worker; nil: none
+	sender     *connSender   // hands live connections to a new worker; nil unless that is in progress
 	drain      time.Duration
-	end        time.Time     // of the drain
-	overdue    *time.Timer   // expires exitGrace after it
-	unattended chan struct{} // closed when the next supervisor has adopted the worker; nil: it has a supervisor
+	end        time.Time     // the drain deadline
+	overdue    *time.Timer   // fires exitGrace after end
+	unattended chan struct{} // closed when the next supervisor adopts the worker; nil while it has one
 	terminated bool          // it has received SIGTERM
 	sockets    socketStore
 	assigned   []control.SlotThread
-	datagrams  map[netip.AddrPort]datagramGroup // by the configured address
+	datagrams  map[netip.AddrPort]datagramGroup // keyed by configured address
 	serving    *control.PackedConfig
-	config     *config.Config // parsed text of serving
+	config     *config.Config // the parsed form of serving
 	built      *built
 }
 
-// built is a configuration that waits for its commit.
+// built is a configuration that has been prepared but not yet committed.
 type built struct {
 	document control.PackedConfig
 	config   *config.Config
@@ -165,7 +164,7 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker is started by lbd run:", err)
 		return 2
 	}
-	// Nothing reads these. With signal.Ignore, the programs that a worker starts would ignore them too.
+	// Discard these signals. signal.Ignore would also make any program that the worker starts ignore them.
 	signal.Notify(make(chan os.Signal, 1), unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGPIPE)
 	term := make(chan os.Signal, 2)
 	signal.Notify(term, unix.SIGTERM)
@@ -181,12 +180,12 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker:", err)
 		return 1
 	}
-	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders) // a missing folder must not prevent the start
+	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders) // added after Check, since a missing folder must not prevent the start
 	if err := confine(pr.Grants); err != nil {                 // an old unit or a kernel may lack a mechanism; the status shows it
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()
-	runtime.GOMAXPROCS(id.threads + 2) // a loop that returns from epoll_wait finds an idle P
+	runtime.GOMAXPROCS(id.threads + 2) // spare Ps, so that a loop returning from epoll_wait finds one idle
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(basePercent)
 	}
@@ -321,7 +320,7 @@ func (p *process) flush() {
 
 // runControl accepts control connections of supervisors.
 func (p *process) runControl(l *net.UnixListener) {
-	waiting := make(chan struct{}, 4) // bounds the connections without a hello
+	waiting := make(chan struct{}, 4) // limits the connections that have not sent a hello yet
 	for {
 		u, err := l.AcceptUnix()
 		if err != nil {
@@ -407,7 +406,7 @@ func (p *process) hello() control.HelloReply {
 	return h
 }
 
-// expectDetach marks the coming end of the control connection as planned.
+// expectDetach records that the supervisor is about to disconnect on purpose.
 func (p *process) expectDetach() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -415,9 +414,9 @@ func (p *process) expectDetach() {
 	p.markUnattended()
 }
 
-// supervisorLost handles the end of a control connection. A worker that serves then accepts
-// on all slots, because no other worker may be left. A worker that serves nothing yet exits,
-// because its listening sockets would keep their addresses in use.
+// supervisorLost handles the closing of a control connection. A serving worker then accepts on all slots, because it
+// may be the only worker left. A worker that is not serving yet exits, because its listening sockets would keep their
+// addresses in use.
 func (p *process) supervisorLost(c *control.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
