@@ -11,16 +11,16 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Bounds of the data of a registry. A decoded value is far larger than its text.
+// These limit the data accepted from a registry, because a decoded value takes far more memory than its text.
 const (
-	maxValues     = 2_000_000               // in a JSON message; Consul has about 150 per instance
-	maxListValues = 50 * config.MaxBackends // words and marks in a list of backends
-	maxKey        = 4096                    // bytes of a key of etcd
-	maxAddress    = 64                      // bytes, with the zone
+	maxValues     = 2_000_000               // per JSON message; Consul sends about 150 per instance
+	maxListValues = 50 * config.MaxBackends // YAML tokens in a list of backends; see countTokens
+	maxKey        = 4096                    // bytes in an etcd key
+	maxAddress    = 64                      // bytes, including the zone
 )
 
-// onlyAddresses skips backends that are no IP addresses. Otherwise a registry could publish a Unix
-// socket of this host, and direct the health checks of root to it.
+// onlyAddresses skips backends whose address is not an IP address. Otherwise a registry could name a Unix socket on
+// this host, and so direct health checks that run as root to it.
 func onlyAddresses(all Answer) Answer {
 	out := Answer{Backends: make([]config.Backend, 0, len(all.Backends)), Skipped: slices.Clone(all.Skipped), Good: all.Good}
 	for _, b := range all.Backends {
@@ -53,8 +53,8 @@ func parseBackends(name string, text []byte) (Answer, error) {
 	return answer, err
 }
 
-// countTokens estimates the tokens of YAML before the scanner allocates them: each word, and each
-// mark other than a dot (YAML 1.2, section 5.3).
+// countTokens estimates the number of YAML tokens before the scanner allocates them. It counts each word, and each
+// punctuation mark other than a dot (YAML 1.2, section 5.3).
 func countTokens(text []byte) (n int) {
 	inWord := false
 	for _, c := range text {
@@ -67,7 +67,7 @@ func countTokens(text []byte) (n int) {
 	return n
 }
 
-// valueLimit is a reader of JSON that fails after maxValues values, which it counts by their commas.
+// valueLimit is a JSON reader that fails after maxValues values. It estimates their number by counting commas.
 type valueLimit struct {
 	io.Reader
 	values int
@@ -81,5 +81,5 @@ func (l *valueLimit) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// maxKept bounds the bytes that the changes of one watch add to the state of a source.
+// maxKept limits how many bytes the changes received during one watch can add to a source's state.
 const maxKept = 16 << 20

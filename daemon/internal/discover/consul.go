@@ -11,16 +11,16 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// consulWait is the time after which Consul answers a query without a change. It adds up to a
-// sixteenth.
+// consulWait is how long Consul holds a blocking query before it answers without a change. Consul adds up to a
+// sixteenth as jitter.
 const consulWait = time.Minute
 
 // consul is a source for the healthy instances of a service in Consul. It waits for changes by
 // blocking queries.
 type consul struct {
 	api   *registry
-	path  string // of the query, with its parameters
-	index uint64 // state of the last response; 0: none
+	path  string // the query's path and parameters
+	index uint64 // X-Consul-Index of the last response, or 0
 }
 
 func newConsul(d config.Discovery) *consul {
@@ -36,14 +36,15 @@ type consulInstance struct {
 	Node    struct{ Address string }
 	Service struct {
 		ID      string
-		Address string // "": that of the node
+		Address string // if empty, the node's address applies
 		Port    int
 		Weights struct{ Passing, Warning int }
 	}
 	Checks []struct{ Status string } // includes the checks of the node
 }
 
-// weight follows Consul's own DNS: a warning selects the instance's other weight, and only a worse state removes it.
+// weight returns the instance's weight as Consul's own DNS would. A check in the warning state selects the Warning
+// weight, and only a worse state makes the instance unusable.
 func (i *consulInstance) weight() (weight int, isUsable bool) {
 	weight = i.Service.Weights.Passing
 	for _, check := range i.Checks {
@@ -67,7 +68,7 @@ func (c *consul) Find(ctx context.Context) (Answer, error) {
 	return c.query(ctx, c.path)
 }
 
-// Watch repeats the query, which waits for a change of the service.
+// Watch repeats a blocking query, which returns when the service changes.
 func (c *consul) Watch(ctx context.Context, report func(Answer)) error {
 	for {
 		began := time.Now()
@@ -76,7 +77,7 @@ func (c *consul) Watch(ctx context.Context, report func(Answer)) error {
 			return err
 		}
 		report(found)
-		// The index also rises when other parts of the catalog change.
+		// Limit the query rate, because the index also rises when other parts of the catalogue change.
 		select {
 		case <-time.After(reportEvery - time.Since(began)):
 		case <-ctx.Done():

@@ -32,19 +32,18 @@ type Source interface {
 	Find(context.Context) (Answer, error)
 }
 
-// Watcher is a source that sends its changes.
+// Watcher is a source that can push its changes.
 type Watcher interface {
 	Source
-	// Watch continues after the last Find. It reports the backends when the source has accepted the
-	// request, and after each change. It returns when ctx ends, the connection ends or fails, or only
-	// Find can continue.
+	// Watch continues from the last Find. It reports the backends once the source has accepted the request, and again
+	// after each change. It returns when ctx ends, when the connection closes or fails, or when a new Find is needed.
 	Watch(ctx context.Context, report func(Answer)) error
 }
 
 // Answer is the result of a lookup.
 type Answer struct {
 	Backends []config.Backend
-	Skipped  []error       // an error for each unusable entry, which names it
+	Skipped  []error       // one error per unusable entry, naming that entry
 	Good     time.Duration // time until the next lookup
 }
 
@@ -61,7 +60,7 @@ func (a *Answer) skip(entry string, err error) {
 	a.Skipped = append(a.Skipped, fmt.Errorf("%.300s: %w", entry, err))
 }
 
-// Open returns the source of a configuration.
+// Open returns the Source that d describes.
 func Open(d config.Discovery) Source {
 	switch {
 	case d.DNS != "":
@@ -84,28 +83,29 @@ func Open(d config.Discovery) Source {
 
 // Limits of lookups.
 const (
-	atOnce    = 16               // concurrent lookups
-	askTime   = 10 * time.Second // timeout of a lookup with all its attempts
+	atOnce    = 16               // maximum concurrent lookups
+	askTime   = 10 * time.Second // timeout for a lookup, including its retries
 	soonest   = 200 * time.Millisecond
 	latest    = time.Hour
-	backOff   = time.Second // after the first failure, doubled by each further one
+	backOff   = time.Second // delay after the first failure; doubles with each further one
 	backOffTo = 30 * time.Second
 )
 
-// Limits for sources in DNS. Their TTLs are no promise: Docker's is 10 minutes, also for a container that has gone.
+// These limits apply to DNS sources. TTLs cannot be relied on. For example, Docker's is 10 minutes, even for a
+// container that is about to go away.
 const (
-	dnsEvery    = 9 * time.Second  // at the latest
-	refreshRest = time.Second      // between two lookups that Refresh causes
-	goneAfter   = 30 * time.Second // of responses that a name has no address, as "hold nx" of HAProxy
+	dnsEvery    = 9 * time.Second  // maximum time between lookups
+	refreshRest = time.Second      // minimum time between lookups that Refresh triggers
+	goneAfter   = 30 * time.Second // how long a name must keep having no address to count as gone, like HAProxy's "hold nx"
 )
 
-// Limits of connections on which sources send changes.
+// These limits apply to the connections on which sources push changes.
 const (
-	// maxWatching is below the 200 connections that an agent of Consul accepts from one address.
-	// Further sources are looked up every pollEvery.
+	// maxWatching stays below the 200 connections that a Consul agent accepts from one address. Any further sources are
+	// polled every pollEvery.
 	maxWatching = 150
 	pollEvery   = 10 * time.Second
-	// watchTime is the time after which a lookup confirms the state that changes led to.
+	// watchTime is how long a watch runs before a full lookup verifies the state built from its changes.
 	watchTime = 5 * time.Minute
 )
 
@@ -114,8 +114,8 @@ type Options struct {
 	// Note receives an event when a source begins to fail, recovers or skips entries. It must
 	// not block. It may be nil.
 	Note func(lb.Event)
-	Open func(config.Discovery) Source // nil: the sources of this package
-	// Funcs has a function for each name that a source has in Func.
+	Open func(config.Discovery) Source // defaults to this package's Open
+	// Funcs maps each name that a source may give in config.Discovery.Func to its function.
 	Funcs map[string]public.DiscoverFunc
 }
 
@@ -127,35 +127,35 @@ type Set struct {
 	ctx      context.Context
 	cancel   context.CancelFunc
 	running  sync.WaitGroup
-	places   chan struct{} // a token per running lookup
-	watching chan struct{} // a token per Watcher that waits for changes
+	places   chan struct{} // semaphore for running lookups
+	watching chan struct{} // semaphore for Watchers that are waiting for changes
 	changed  chan struct{}
 
 	mu       sync.Mutex // guards the fields below, and those of every watch
 	watches  map[string]*watch
-	recalled map[string][]config.Backend // saved by an earlier process, until the source answers
+	recalled map[string][]config.Backend // answers saved by an earlier process, used until the source answers
 }
 
 // watch is one watched source.
 type watch struct {
 	name    string
 	source  Source
-	remote  bool          // not a file of this host
-	refresh chan struct{} // a token for a lookup now; nil unless the source is in DNS
+	remote  bool          // the source is not a local file
+	refresh chan struct{} // signals an immediate lookup; nil except for DNS sources
 	stop    context.CancelFunc
 	asked   chan struct{} // closed after the first lookup
 
 	last     []config.Backend // sorted; the last good answer
-	answered time.Time        // time of the last good answer; zero: none in this process
-	skipped  int              // unusable entries of that answer
-	reasons  string           // of the first maxReasons of them
-	err      error            // of the last lookup
-	failing  time.Time        // time of the first failure in a row
+	answered time.Time        // when the last good answer arrived; zero if none has in this process
+	skipped  int              // number of unusable entries in that answer
+	reasons  string           // the errors for the first maxReasons of them
+	err      error            // nil if the last lookup succeeded
+	failing  time.Time        // when the current run of failures began
 	missing  bool             // see api.SourceStatus
-	absent   time.Time        // first of the responses in a row that the name has no address
+	absent   time.Time        // when the current run of "no such address" responses began
 	gone     bool             // see api.SourceStatus
-	fails    int              // failures in a row
-	cut      int              // times in a row that Watch failed before it reported backends
+	fails    int              // consecutive failures
+	cut      int              // consecutive times that Watch failed before reporting any backends
 	asks     uint64
 	failures uint64
 }
@@ -205,8 +205,8 @@ func (s *Set) Follow(want []config.Discovery) {
 	}
 }
 
-// Await adds sources, and returns after the first lookup of each, or when ctx ends. The next
-// Follow decides which of them stay.
+// Await adds sources, and waits until each has been looked up once or ctx ends. The next Follow decides which of them
+// stay.
 func (s *Set) Await(ctx context.Context, want []config.Discovery) {
 	s.mu.Lock()
 	var asked []chan struct{}
@@ -244,7 +244,7 @@ func (s *Set) watch(d config.Discovery) *watch {
 	return w
 }
 
-// Refresh repeats the lookups of those sources that are in DNS, at most once a second. It does not wait.
+// Refresh triggers a new lookup for the DNS sources among sources, at most once a second each. It does not wait.
 func (s *Set) Refresh(sources []config.Discovery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -258,7 +258,7 @@ func (s *Set) Refresh(sources []config.Discovery) {
 	}
 }
 
-// Found returns the last good answer of a source; nil if there is none.
+// Found returns a source's last good answer, or nil if there is none.
 func (s *Set) Found(d config.Discovery) []config.Backend {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -277,11 +277,11 @@ func (s *Set) recalledFor(d config.Discovery) []config.Backend {
 	return found
 }
 
-// Changed receives a token after an answer has changed, or a source has begun to fail or has
-// recovered. Several changes may cause one token.
+// Changed signals that an answer has changed, or that a source has started failing or has recovered. Several changes
+// may share one signal.
 func (s *Set) Changed() <-chan struct{} { return s.changed }
 
-// Sources returns the state of every source, by name.
+// Sources returns the status of every source, sorted by name.
 func (s *Set) Sources() []api.SourceStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -328,8 +328,8 @@ func (s *Set) runWatch(ctx context.Context, w *watch) {
 	}
 }
 
-// await lets a source report changes, and returns the time until the next lookup. Without a free
-// place, the source is only looked up again.
+// await runs the source's Watch, and returns the time until the next lookup. If maxWatching watches are already
+// running, it returns at once, so the source is polled instead.
 func (s *Set) await(ctx context.Context, w *watch, source Watcher, pause time.Duration) time.Duration {
 	select {
 	case s.watching <- struct{}{}:
@@ -351,8 +351,8 @@ func (s *Set) await(ctx context.Context, w *watch, source Watcher, pause time.Du
 	return s.interrupted(w, err)
 }
 
-// interrupted notes that a source ended its watch. Once is no failure, because servers restart. A
-// source that can only be looked up, for example without the permission to watch, fails.
+// interrupted records that a watch ended with an error. A single interruption is not a failure, because servers
+// restart. A source whose watch keeps failing, for example for lack of permission, is reported as failing.
 func (s *Set) interrupted(w *watch, err error) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -403,7 +403,7 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	if mended || differs {
 		s.signal()
 	}
-	// A random part spreads the lookups of many sources over time.
+	// Add jitter, to spread the lookups of many sources over time.
 	return min(max(answer.Good, soonest), latest) + rand.N(answer.Good/10+1)
 }
 
@@ -425,10 +425,11 @@ func (s *Set) noteSkipped(w *watch, all []error) {
 	s.signal()
 }
 
-// maxReasons is the number of skipped entries that the status names.
+// maxReasons is how many skipped entries the status names.
 const maxReasons = 3
 
-// failed keeps the last answer. Call it with mu held.
+// failed records a failed lookup, keeping the last answer, and returns the time until the next attempt. Call it with mu
+// held.
 func (s *Set) failed(w *watch, err error) time.Duration {
 	w.failures++
 	if w.err == nil {
@@ -444,7 +445,7 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	if !isMissing(err) {
 		w.absent = time.Time{}
 	} else if w.absent = cmp.Or(w.absent, time.Now()); !w.gone {
-		// The age of a saved answer is unknown.
+		// An answer saved by an earlier process gets no grace period, because its age is unknown.
 		if left := time.Until(w.absent.Add(goneAfter)); left > 0 && !w.answered.IsZero() {
 			return min(pause, left)
 		}
@@ -454,8 +455,8 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	return pause + rand.N(pause/4)
 }
 
-// tidy sorts an answer and keeps one backend per address. DNS servers rotate their records, and
-// that is no change.
+// tidy sorts an answer and keeps one backend per address, so that a DNS server rotating its records does not look like
+// a change.
 func tidy(found []config.Backend) []config.Backend {
 	out := slices.Clone(found)
 	slices.SortStableFunc(out, func(a, b config.Backend) int { return strings.Compare(a.Address, b.Address) })
@@ -465,9 +466,9 @@ func tidy(found []config.Backend) []config.Backend {
 func (s *Set) signal() {
 	select {
 	case s.changed <- struct{}{}:
-	default: // a token is already there
+	default: // a signal is already pending
 	}
 }
 
-// errNothing is an answer without a backend, from a source where that is probably a mistake.
+// errNothing reports an empty answer from a source where that is probably a mistake.
 var errNothing = errors.New("the name has no address")

@@ -16,8 +16,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Parameters of DNS queries. They serve SRV records and sources with their own servers, whose TTLs and additional
-// records the standard library does not return.
+// These settings apply to the DNS queries that this package sends itself, for SRV records and for sources that name
+// their own servers. The standard library does not expose TTLs or additional records.
 const (
 	resolvConf = "/etc/resolv.conf"
 	tryTime    = 2 * time.Second
@@ -27,11 +27,11 @@ const (
 // resolver queries DNS servers one after the other, until one responds.
 type resolver struct {
 	servers []string
-	search  func(name string) []string // returns the candidates for a full name
+	search  func(name string) []string // returns the fully qualified names to try
 }
 
-// newResolver reads /etc/resolv.conf, unless servers are given. The file may change, so each
-// lookup reads it.
+// newResolver returns a resolver for the given servers, or else for those in /etc/resolv.conf. The file may change, so
+// each lookup calls it again.
 func newResolver(servers []netip.AddrPort) (*resolver, error) {
 	if len(servers) > 0 {
 		r := &resolver{search: func(name string) []string { return []string{dns.Fqdn(name)} }}
@@ -54,15 +54,14 @@ func newResolver(servers []netip.AddrPort) (*resolver, error) {
 	return r, nil
 }
 
-// reply has the records of the requested type for a name, their remaining time, and additional
-// records.
+// reply holds the records of the requested type, their remaining TTL, and the additional records.
 type reply struct {
 	records []dns.RR
 	good    time.Duration
 	extra   []dns.RR
 }
 
-// ask returns the records of one type for the first candidate of a full name that has some.
+// ask tries each search candidate for name, and returns the first records of the requested type that it finds.
 func (r *resolver) ask(ctx context.Context, name string, kind uint16) (reply, error) {
 	var missing error
 	for _, full := range r.search(name) {
@@ -75,14 +74,14 @@ func (r *resolver) ask(ctx context.Context, name string, kind uint16) (reply, er
 	return reply{}, cmp.Or(missing, errNoName)
 }
 
-// errNoName is a name that does not exist.
+// errNoName means that the name does not exist.
 var errNoName = errors.New("the name does not exist (NXDOMAIN)")
 
 // isMissing reports whether a server responded that there are no records. Other errors are
 // failures of the lookup.
 func isMissing(err error) bool { return errors.Is(err, errNoName) || errors.Is(err, errNothing) }
 
-// lookup queries the servers for one full name.
+// lookup queries the servers for one fully qualified name.
 func (r *resolver) lookup(ctx context.Context, full string, kind uint16) (reply, error) {
 	var last error
 	for range tries {
@@ -105,8 +104,8 @@ func (r *resolver) lookup(ctx context.Context, full string, kind uint16) (reply,
 	return reply{}, last
 }
 
-// read returns the records of a type in a message. The server has followed aliases. The shortest
-// TTL on the way counts.
+// read extracts the records of one type from a response. The server has already followed any CNAMEs, and the shortest
+// TTL along the chain applies.
 func read(m *dns.Msg, kind uint16) (reply, error) {
 	found := reply{good: latest, extra: m.Extra}
 	for _, rr := range m.Answer {
@@ -124,12 +123,12 @@ func read(m *dns.Msg, kind uint16) (reply, error) {
 	return found, nil
 }
 
-// ttl returns the TTL of a record, but at least the minimum, so that lookups have a pause.
+// ttl returns a record's TTL, but at least one second, so that there is always a pause between lookups.
 func ttl(rr dns.RR) time.Duration {
 	return max(time.Duration(rr.Header().Ttl)*time.Second, time.Second)
 }
 
-// families has the types of address records.
+// families lists the DNS record types for addresses.
 var families = [...]uint16{dns.TypeA, dns.TypeAAAA}
 
 // host looks up the addresses of a name.
@@ -138,9 +137,8 @@ type host struct {
 	last [len(families)][]netip.Addr // last good answer per type
 }
 
-// find returns the addresses and their remaining time. If the lookup of one type fails and the
-// other one succeeds, the last addresses of the failed type stay. If both fail, it returns the last
-// addresses with the error.
+// find returns the host's addresses and their remaining TTL. If the lookup fails for only one of A and AAAA, the
+// previous addresses of that type are kept. If both fail, it returns all previous addresses together with the error.
 func (h *host) find(ctx context.Context, r *resolver) ([]netip.Addr, time.Duration, error) {
 	var all []netip.Addr
 	var failed, missing error
@@ -164,7 +162,7 @@ func (h *host) find(ctx context.Context, r *resolver) ([]netip.Addr, time.Durati
 	return all, good, nil
 }
 
-// remember replaces the last addresses by those from additional records.
+// remember replaces the last known addresses, for example with those from additional records.
 func (h *host) remember(all []netip.Addr) {
 	h.last[0] = slices.DeleteFunc(slices.Clone(all), netip.Addr.Is6)
 	h.last[1] = slices.DeleteFunc(slices.Clone(all), netip.Addr.Is4)
@@ -198,7 +196,7 @@ type hosts struct {
 	host    host
 	port    uint16
 	servers []netip.AddrPort
-	lookup  func(ctx context.Context, network, name string) ([]netip.Addr, error) // of the host; for a source without servers
+	lookup  func(ctx context.Context, network, name string) ([]netip.Addr, error) // the system resolver, used if servers is empty
 }
 
 func newHosts(d config.Discovery) *hosts {
@@ -207,14 +205,14 @@ func newHosts(d config.Discovery) *hosts {
 	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, lookup: hostResolver.LookupNetIP}
 }
 
-// hostResolver follows /etc/nsswitch.conf, /etc/hosts and /etc/resolv.conf. Without StrictErrors, a failed query would
-// continue with the next search domain, and could find another server.
+// hostResolver follows /etc/nsswitch.conf, /etc/hosts and /etc/resolv.conf. It needs StrictErrors, or a failed query
+// would move on to the next search domain and could find the wrong server.
 var hostResolver = &net.Resolver{PreferGo: true, StrictErrors: true}
 
-// hostsEvery is the time between two lookups by hostResolver, which keeps its files for as long.
+// hostsEvery is the interval between lookups with hostResolver, which caches its configuration files for the same time.
 const hostsEvery = 5 * time.Second
 
-// askHost resolves the name as other programs of the host do.
+// askHost resolves the name the way other programs on this host do.
 func (h *hosts) askHost(ctx context.Context) ([]netip.Addr, error) {
 	isAbsent := func(err error) bool {
 		e, ok := errors.AsType[*net.DNSError](err)
@@ -264,7 +262,7 @@ func (h *hosts) Find(ctx context.Context) (Answer, error) {
 		out.add("record of "+h.host.name, b, err)
 	}
 	if err == nil && out.Backends == nil {
-		err = errNothing // no address is valid for a connection
+		err = errNothing // none of the addresses is usable for a connection
 	}
 	if err != nil {
 		return Answer{}, fmt.Errorf("look up %s: %w", h.host.name, err)

@@ -10,10 +10,10 @@ import (
 	"github.com/miekg/dns"
 )
 
-// udpSize is the size of a message that no network fragments.
+// udpSize is the EDNS buffer size, chosen so that no network fragments the message.
 const udpSize = 1232
 
-// errCut is a response over UDP that lacks records.
+// errCut reports a truncated UDP response.
 var errCut = errors.New("the response over UDP is truncated")
 
 // exchange queries one server over UDP, and over TCP if the response may lack records. It repeats the
@@ -39,8 +39,8 @@ func exchange(ctx context.Context, server, full string, kind uint16) (*dns.Msg, 
 	return reply, err
 }
 
-// isNearlyFull reports whether a response of so many bytes may have had no room for further records.
-// Some servers omit them without the TC bit, as all may for additional ones (RFC 2181, section 9).
+// isNearlyFull reports whether a response of size bytes may have had no room for more records. Some servers omit
+// records without setting the TC bit, and all may do so for additional records (RFC 2181, section 9).
 func isNearlyFull(reply *dns.Msg, size int) bool {
 	limit := dns.MinMsgSize
 	if o := reply.IsEdns0(); o != nil {

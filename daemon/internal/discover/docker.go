@@ -17,9 +17,9 @@ import (
 // docker is a source for running containers with a label.
 type docker struct {
 	api          *registry
-	list, events string // paths with their filters
+	list, events string // request paths, including their filters
 	settings     config.DockerContainers
-	udp          bool // the default port is one of UDP
+	udp          bool // prefer a UDP port as the default
 }
 
 func newDocker(d config.Discovery) *docker {
@@ -31,7 +31,7 @@ func newDocker(d config.Discovery) *docker {
 	return &docker{
 		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker, udp: d.UDP,
 		list: "/containers/json" + filters(map[string][]string{"status": {"running"}, "health": {"healthy", "none"}}),
-		// Health checks also cause events of the kind exec, which are no changes.
+		// Filter the events, because health checks also cause exec events, which change nothing.
 		events: "/events" + filters(map[string][]string{"type": {"container"}, "event": {"start", "die", "pause", "unpause", "health_status"}}),
 	}
 }
@@ -82,15 +82,15 @@ func (d *docker) backendOf(c container) (config.Backend, error) {
 	return backend(address, port)
 }
 
-// Watch lists the containers twice after an event. Docker sends the event of a pause before its list
-// has the new state.
+// Watch lists the containers again after each event. It does so twice, because Docker sends the event for a pause
+// before its list shows the new state.
 func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 	res, err := d.api.do(ctx, http.MethodGet, d.events, nil)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	lists := 1 // left
+	lists := 1 // listings still to do
 	list := func() (again bool, err error) {
 		ctx, cancel := context.WithTimeout(ctx, askTime)
 		defer cancel()
@@ -101,7 +101,7 @@ func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 		lists--
 		return lists > 0, err
 	}
-	if _, err := list(); err != nil { // with the changes before the events began
+	if _, err := list(); err != nil { // catches changes made before the event stream began
 		return err
 	}
 	event := func(struct{}) (changed bool, err error) {
@@ -111,8 +111,8 @@ func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 	return follow(ctx, res.Body, event, list)
 }
 
-// address returns the address in a network. By default, it is the one with which the container was
-// started. Containers in the network of the host have its loopback address.
+// address returns the container's address in a network. By default it uses the network with which the container was
+// started. A container on the host network gets the loopback address.
 func (c container) address(network string) (string, error) {
 	if c.HostConfig.NetworkMode == "host" {
 		return "127.0.0.1", nil
@@ -129,7 +129,7 @@ func (c container) address(network string) (string, error) {
 	return cmp.Or(n.IPAddress, n.GlobalIPv6Address), nil
 }
 
-// port returns the only port of a protocol that the image or the command line declares.
+// port returns the port that the image or the command line declares. There must be exactly one for the protocol.
 func (c container) port(udp bool) (int, error) {
 	ports := map[string][]int{}
 	for _, p := range c.Ports {

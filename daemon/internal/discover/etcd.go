@@ -15,24 +15,24 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// etcd is a source for the keys with a prefix in etcd. The value of each key has backends.
+// etcd is a source that reads all keys with a given prefix in etcd. Each value lists backends.
 type etcd struct {
 	api      *registry
-	from, to []byte // range of the keys
-	revision int64  // of found
+	from, to []byte // the key range
+	revision int64  // etcd's revision at the last Find
 	found    map[string]Answer
-	entries  int // in found, also skipped ones
+	entries  int // number of entries in found, including skipped ones
 }
 
 func newEtcd(d config.Discovery) *etcd {
 	e := &etcd{api: newRegistry(d, "http://127.0.0.1:2379"), from: []byte(d.Etcd.Prefix), to: prefixEnd(d.Etcd.Prefix)}
-	// A member without a leader ends the watch, because it no longer gets changes.
+	// Make a member without a leader end the watch, because it no longer receives changes.
 	e.api.header = http.Header{"Grpc-Metadata-Hasleader": {"true"}}
 	return e
 }
 
-// prefixEnd returns the first key after those with a prefix; "\x00" means the end of all keys.
-// A prefix is UTF-8, so that its last byte is not the greatest one.
+// prefixEnd returns the first key after all keys with the prefix. For an empty prefix it returns "\x00", which etcd
+// takes as the end of all keys. The prefix is UTF-8, so incrementing its last byte cannot overflow.
 func prefixEnd(prefix string) []byte {
 	end := []byte(prefix)
 	if len(end) == 0 {
@@ -150,7 +150,7 @@ func (e *etcd) apply(c etcdChange) (changed bool, err error) {
 	return c.Result.Created || len(c.Result.Events) > 0, nil
 }
 
-// set replaces the backends of a key, within the bounds of a source.
+// set replaces one key's backends. It returns an error if the source would exceed its limits.
 func (e *etcd) set(p etcdPair) error {
 	key := string(p.Key)
 	e.remove(key)
@@ -165,7 +165,7 @@ func (e *etcd) set(p etcdPair) error {
 	return nil
 }
 
-// readValue reads the value of a key: an address, or backends as a pool lists them.
+// readValue parses a key's value, which is either one address or a list of backends in the same form as in a pool.
 func readValue(key, text string) (found Answer) {
 	if a, err := netip.ParseAddrPort(text); err == nil {
 		b, err := backend(a.Addr().String(), int(a.Port()))
@@ -177,7 +177,7 @@ func readValue(key, text string) (found Answer) {
 		found.Skipped = []error{err}
 	}
 	for i, err := range found.Skipped {
-		found.Skipped[i] = fmt.Errorf("key %.400s", api.Public(err)) // keeps no part of the value in memory
+		found.Skipped[i] = fmt.Errorf("key %.400s", api.Public(err)) // copy the text, so that no part of the value stays in memory
 	}
 	return found
 }
@@ -189,7 +189,7 @@ func (e *etcd) remove(key string) {
 
 func (e *etcd) all() Answer {
 	all := Answer{Good: pollEvery}
-	for _, key := range slices.Sorted(maps.Keys(e.found)) { // two keys may have the same address
+	for _, key := range slices.Sorted(maps.Keys(e.found)) { // in a stable order, since two keys may list the same address
 		all.Backends = append(all.Backends, e.found[key].Backends...)
 		all.Skipped = append(all.Skipped, e.found[key].Skipped...)
 	}

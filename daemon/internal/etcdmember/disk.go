@@ -15,10 +15,11 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 )
 
-// Free bytes in data_dir. The gap is larger than a new member, which would otherwise join and leave in turns.
+// These are thresholds for the free space in data_dir, in bytes. The gap between them is larger than a new member's
+// data, so that a node does not keep joining and leaving.
 const (
-	joinSpace  = 64 << 20 // a node needs it to become a member
-	leaveSpace = 16 << 20 // below it, a voter gives up its vote while it can still write
+	joinSpace  = 64 << 20 // needed to become a member
+	leaveSpace = 16 << 20 // below this, a voter gives up its vote while it can still write
 )
 
 const savedFile = "store.json"
@@ -27,11 +28,11 @@ const savedFile = "store.json"
 type saved struct {
 	Store  identity `json:"store"`
 	Roster roster   `json:"roster"`
-	Member uint64   `json:"member,omitempty"` // whose data is in the directory of Store; 0: none
+	Member uint64   `json:"member,omitempty"` // ID of the member whose data is in Store's directory, or 0
 	Keys   []string `json:"keys,omitempty"`   // result of fingerprints
 }
 
-// fingerprints identify the cluster of the node, by its name with each of its keys.
+// fingerprints identifies the node's cluster, by one digest of the cluster name with each cluster key.
 func (m *Manager) fingerprints() (all []string) {
 	for _, secret := range m.o.Cluster.StoreSecrets() {
 		all = append(all, fmt.Sprintf("%.8x", sha256.Sum256(append([]byte(m.o.ClusterName+" "), secret...))))
@@ -39,8 +40,8 @@ func (m *Manager) fingerprints() (all []string) {
 	return all
 }
 
-// noteMove lets the saved store yield to that of the other nodes, if the node may have moved to another cluster. It
-// deletes nothing, because a new key or name of the same cluster looks alike.
+// noteMove handles a node that may have moved to another cluster, by making its saved store rank below that of the
+// other nodes. It deletes nothing, because a new key or name for the same cluster looks just the same.
 func (m *Manager) noteMove() {
 	now := m.fingerprints()
 	if len(m.saved.Keys) > 0 && !slices.ContainsFunc(m.saved.Keys, func(k string) bool { return slices.Contains(now, k) }) {
@@ -48,7 +49,7 @@ func (m *Manager) noteMove() {
 	}
 }
 
-// save writes the state. After an error, each round tries again.
+// save writes m.saved to disk. After an error, each round retries.
 func (m *Manager) save() error {
 	m.saved.Keys = m.fingerprints()
 	err := datadir.Dir{Path: m.o.DataDir}.Save(savedFile, m.saved)
@@ -59,14 +60,14 @@ func (m *Manager) save() error {
 // dir returns a directory below data_dir/store.
 func (m *Manager) dir(name string) string { return filepath.Join(m.o.DataDir, "store", name) }
 
-// retire keeps the data of a replaced store for diagnosis, until the next one is replaced.
+// retire moves a replaced store's data aside for diagnosis. It is kept until the next store is replaced.
 func (m *Manager) retire(old identity) {
 	if _, err := os.Stat(m.dir(old.name())); err == nil {
 		m.report("keep the data of the replaced store", errors.Join(removeAll(m.dir("replaced")), os.Rename(m.dir(old.name()), m.dir("replaced"))))
 	}
 }
 
-// retireBackups keeps the backups of an unrelated store out of the reach of Recover.
+// retireBackups moves an unrelated store's backups aside, so that Recover does not use them.
 func (m *Manager) retireBackups() {
 	if len(m.backups()) > 0 {
 		to := m.dir("replaced-backups")
@@ -74,7 +75,7 @@ func (m *Manager) retireBackups() {
 	}
 }
 
-// checkSpace fails if fewer bytes than least are free.
+// checkSpace returns an error if dir has fewer than least bytes free.
 func checkSpace(dir string, least uint64) error {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -89,13 +90,14 @@ func checkSpace(dir string, least uint64) error {
 // emptyDir creates a directory, or removes its content.
 func emptyDir(dir string) error { return errors.Join(removeAll(dir), os.MkdirAll(dir, 0o700)) }
 
-// removeAll removes the files of a member. Without CAP_DAC_OVERRIDE, as in some containers, lbd must own them.
+// removeAll removes a member's files. It takes ownership of them first, which is necessary without CAP_DAC_OVERRIDE, as
+// in some containers.
 func removeAll(dir string) error {
-	_ = chownAll(dir, os.Geteuid(), os.Getegid()) // RemoveAll reports the consequence
+	_ = chownAll(dir, os.Geteuid(), os.Getegid()) // if this fails, RemoveAll reports the error
 	return os.RemoveAll(dir)
 }
 
-// chownAll follows no link out of the directory, whose owner is less trusted than lbd.
+// chownAll changes the owner of everything in dir. It follows no link out of dir, whose owner is less trusted than lbd.
 func chownAll(dir string, uid, gid int) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -110,7 +112,7 @@ func chownAll(dir string, uid, gid int) error {
 	})
 }
 
-// copyAll copies the files of a member that does not run.
+// copyAll copies the files of a stopped member, and syncs them to disk.
 func copyAll(to, from string) error {
 	root, err := os.OpenRoot(from)
 	if err != nil {

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	claimFor     = time.Second // gossip reaches the other nodes several times within it
+	claimFor     = time.Second // how long a claim is announced; gossip reaches all nodes several times over
 	foundTimeout = 90 * time.Second
 )
 
 var errExists = errors.New("the cluster already has a store")
 
-// Create starts the store with this node as its first voter. It fails if a peer knows of a store,
-// or creates one at the same time. In these cases, and after a success, Client works.
+// Create starts the store with this node as its first voter. It fails if a peer already knows of a store, or creates
+// one at the same time. Client works afterwards in these cases too.
 func (m *Manager) Create(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, foundTimeout)
 	defer cancel()
@@ -35,8 +35,8 @@ func (m *Manager) Create(ctx context.Context) error {
 	})
 }
 
-// Recover replaces a store without a quorum by one whose only voter is this node. It has the data
-// of the local voter, else that of the newest backup, else none. The result describes which.
+// Recover replaces a store that has lost its quorum with a new one whose only voter is this node. The data comes from
+// the local voter, or else from the newest backup, or else the store starts empty. source says which.
 func (m *Manager) Recover(ctx context.Context) (source string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, foundTimeout)
 	defer cancel()
@@ -97,8 +97,9 @@ func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source strin
 	return "the configuration that the nodes run", m.found(ctx, id, "", nil)
 }
 
-// claimed announces a new store, and calls found unless another node is first; then it returns
-// lost. Nodes that cannot reach each other both succeed, and choose selects one store later.
+// claimed announces that this node is about to create a store, and then calls found. If another node gets there first,
+// it returns the error lost instead. Nodes that cannot reach each other both succeed, and choose later selects one of
+// the stores.
 func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
 	if m.notBefore = (time.Time{}); m.unfit() != nil {
 		return m.unfit()
@@ -128,8 +129,8 @@ func (m *Manager) claimed(ctx context.Context, id identity, lost error, found fu
 	}
 }
 
-// found starts a store from a copy of a member's directory, or from entries. The node stays in the
-// old store until the new one is complete, so that a failure or a crash changes nothing.
+// found creates a store from a copy of the member directory from, or else from entries. The node stays in the old store
+// until the new one is complete, so a failure or a crash changes nothing.
 func (m *Manager) found(ctx context.Context, id identity, from string, entries []entry) (err error) {
 	m.stopProcess()
 	dir, mode := m.dir(id.name()), "create"
@@ -188,7 +189,7 @@ func (m *Manager) bootstrap(ctx context.Context, id identity, mode string, entri
 	}
 }
 
-// fill writes the entries and the first roster. It can be repeated.
+// fill writes the entries and the first roster. It is safe to repeat.
 func (m *Manager) fill(ctx context.Context, c *clientv3.Client, entries []entry) (roster, error) {
 	first, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

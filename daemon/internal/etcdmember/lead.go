@@ -20,15 +20,15 @@ import (
 const (
 	rosterKey   = "/lbd-store/roster"
 	stepTimeout = 5 * time.Second
-	orphanAfter = 30 * time.Second // longer than an upgrade of lbd
-	barFor      = time.Minute      // other nodes get their turn after a learner that did not catch up
+	orphanAfter = 30 * time.Second // how long the leader's lbd may be absent; longer than an upgrade takes
+	barFor      = time.Minute      // how long a learner that failed to catch up is skipped, so that others get a turn
 )
 
-// lead executes the next change of the members if the local member leads, and reports whether the
-// members are changing.
+// lead performs the next membership change if the local member is the leader. It reports whether the membership is
+// still changing.
 func (m *Manager) lead(ctx context.Context) (changing bool) {
 	if m.saved.Member == 0 || m.noQuorum != nil {
-		m.lastWorked = nil // without a quorum no voter works, which says nothing about it
+		m.lastWorked = nil // without a quorum no voter works, so do not hold that against any of them
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
@@ -55,8 +55,8 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	return true
 }
 
-// takeOver moves the leadership to the local voter if the leader runs without its lbd, because no
-// node would change the members. The first working voter does so.
+// takeOver moves the leadership to the local voter if the leader is running without its lbd, because no node would then
+// make membership changes. Only the first working voter does this.
 func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
 	orphan := slices.IndexFunc(seats, func(s seat) bool { return s.leader && s.down >= orphanAfter })
 	heir := slices.IndexFunc(seats, func(s seat) bool { return s.working && !s.Learner })
@@ -102,10 +102,10 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 	return nil
 }
 
-// confirm checks that a majority of the voters after a step responds. Gossip reports a death late,
-// and a store cannot undo a change that has cost its quorum.
+// confirm checks that a majority of the voters that would remain after s is responding. Gossip reports deaths late, and
+// a store cannot undo a change that has cost it its quorum.
 func (m *Manager) confirm(ctx context.Context, s step) error {
-	// A learner that gets a snapshot can need 7 s more until it serves clients.
+	// A learner that receives a snapshot may need another 7 s before it serves clients.
 	if s.verb == promote && !m.responds(ctx, s.member) {
 		return rpctypes.ErrMemberLearnerNotReady
 	}
@@ -140,7 +140,7 @@ func (m *Manager) responds(ctx context.Context, b member) bool {
 	return err == nil && status.Header.MemberId == b.ID
 }
 
-// updateRoster writes the members of etcd to the roster if they differ, and publishes it.
+// updateRoster brings the roster in line with etcd's member list, and publishes it.
 func (m *Manager) updateRoster(ctx context.Context) error {
 	r, err := m.writeRoster(ctx, m.own, m.saved.Roster)
 	if err != nil {
@@ -154,7 +154,8 @@ func (m *Manager) updateRoster(ctx context.Context) error {
 	return nil
 }
 
-// writeRoster returns the roster that follows old. It fails if another node has written one.
+// writeRoster stores etcd's current members as the roster after old, and returns it. It fails if another node has
+// written a roster since old.
 func (m *Manager) writeRoster(ctx context.Context, c *clientv3.Client, old roster) (roster, error) {
 	list, err := c.MemberList(ctx)
 	if err != nil {
@@ -187,7 +188,7 @@ func (m *Manager) writeRoster(ctx context.Context, c *clientv3.Client, old roste
 	return r, nil
 }
 
-// nodeAt returns the name of the live node with an address, or else the address.
+// nodeAt returns the name of the live node that has this address. If there is none, it returns the address as text.
 func (m *Manager) nodeAt(address netip.AddrPort) string {
 	for name, p := range m.peers {
 		if p.alive && p.Address == address {
@@ -212,14 +213,15 @@ func readRoster(ctx context.Context, c *clientv3.Client) (r roster, err error) {
 	return r, json.Unmarshal(got.Kvs[0].Value, &r)
 }
 
-// statusOf uses the connection of a client with one endpoint. Client.Status would open another one.
+// statusOf returns the status of a client's only endpoint. It reuses the client's connection, whereas Client.Status
+// would open a new one.
 func statusOf(ctx context.Context, c *clientv3.Client) (*clientv3.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	return clientv3.NewMaintenanceFromMaintenanceClient(clientv3.RetryMaintenanceClient(c, c.ActiveConnection()), c).Status(ctx, "")
 }
 
-// seats combines the roster with the records of the nodes.
+// seats combines the roster with the nodes' gossip records.
 func (m *Manager) seats() (all []seat) {
 	now, worked := time.Now(), map[member]time.Time{}
 	for _, b := range m.saved.Roster.Members {
@@ -229,7 +231,7 @@ func (m *Manager) seats() (all []seat) {
 			s.leaving = p.Leaving
 		}
 		if m.serving {
-			s.leader = b.ID == m.leaderID // gossip may still name the previous one
+			s.leader = b.ID == m.leaderID // gossip may still name the previous leader
 		}
 		for _, p := range m.peers {
 			s.lost = s.lost || p.alive && p.Lost == b.ID
@@ -247,7 +249,7 @@ func (m *Manager) seats() (all []seat) {
 	return all
 }
 
-// spares returns the nodes that can become members, by name.
+// spares returns the nodes that could become members, sorted by name.
 func (m *Manager) spares() (all []spare) {
 	for _, name := range slices.Sorted(maps.Keys(m.peers)) {
 		p := m.peers[name]

@@ -2,9 +2,9 @@
 // quorum, whose members must be chosen, started, and replaced when hosts fail. Here they are lbd-store processes
 // on some of the nodes.
 //
-// Each node has a Manager. Gossip tells it which store exists (records.go). It runs the local member, if the node
-// has one (member.go), and the Manager beside the leader changes the members (lead.go) as a pure function decides
-// (voters.go). found.go starts a store, and upkeep.go keeps it small and backs it up.
+// Each node has a Manager. It learns by gossip which store exists (records.go), and runs the local member if the node
+// has one (member.go). The Manager on the leader's node makes membership changes (lead.go), which a pure function
+// chooses (voters.go). found.go creates a store, and upkeep.go compacts it and backs it up.
 //
 // All methods may be called concurrently, and only Create, Recover and Release wait for the store. Start at
 // Manager.round.
@@ -35,15 +35,15 @@ import (
 
 // Intervals and time limits.
 const (
-	restEvery    = time.Second            // between rounds
-	hurryEvery   = 100 * time.Millisecond // between rounds while the members change
+	restEvery    = time.Second            // pause between rounds
+	hurryEvery   = 100 * time.Millisecond // pause between rounds during a membership change
 	probeTimeout = 2 * time.Second
 	// A node without a member probes less often, because a site can have hundreds of them.
 	clientProbeEvery = 5 * time.Second
 	releaseTimeout   = 20 * time.Second
 )
 
-// Cluster is the gossip of the node.
+// Cluster is the node's gossip layer.
 type Cluster interface {
 	Address() netip.AddrPort
 	Synced() bool
@@ -56,9 +56,9 @@ type Cluster interface {
 type Options struct {
 	ClusterName, Node string
 	DataDir, RunDir   string
-	BinaryDirs        []string // are searched for lbd-store before PATH
+	BinaryDirs        []string // searched for lbd-store before PATH
 	Cluster           Cluster
-	Draining          func() bool // reports whether the node is prepared for maintenance
+	Draining          func() bool // reports whether the node is draining for maintenance
 	Note              func(lb.Event)
 	Log               *slog.Logger
 }
@@ -66,51 +66,51 @@ type Options struct {
 // Manager connects a node to the embedded store, and runs its member.
 type Manager struct {
 	o        Options
-	address  netip.AddrPort // of gossip
+	address  netip.AddrPort // this node's gossip address
 	opened   time.Time
 	changed  chan struct{}
-	requests chan func(context.Context) // to Run
+	requests chan func(context.Context) // functions for Run to execute
 	ended    chan struct{}              // closed when Run returns
 	stopping atomic.Bool
 	view     atomic.Pointer[view] // written by Run
 
 	// Owned by Run.
 	saved    saved
-	unsaved  error // of the last save
+	unsaved  error // the error from the last save, or nil
 	claim    identity
-	stopped  bool // by Stop: no member starts again
+	stopped  bool // Stop was called, so no member may start again
 	peers    map[string]peer
 	received gossip.Cache[record]
-	failures map[string]string // the last logged error of each operation
+	failures map[string]string // the last error logged for each operation
 	connection
 	local
 
-	complete      time.Time // when the voters were last enough for the live nodes
+	complete      time.Time // when there were last enough voters for the live nodes
 	runningVoters int
-	started       time.Time // when that number last rose, or the clients were new
+	started       time.Time // when runningVoters last rose, or the clients were created
 
-	lastWorked map[member]time.Time // when it last worked as a voter, or got its present role
-	barred     map[string]time.Time // by node: until when it is not added
+	lastWorked map[member]time.Time // when each member last worked as a voter, or got its current role
+	barred     map[string]time.Time // for each node name, until when it must not be added
 }
 
-// connection has the clients of the store, and the result of the last probe.
+// connection holds the etcd clients, and the result of the last probe.
 type connection struct {
 	secrets     [][]byte
 	credentials credentials
-	shared      *clientv3.Client // of the voters
-	own         *clientv3.Client // of the local member; nil: the node has none
+	shared      *clientv3.Client // connects to the voters
+	own         *clientv3.Client // connects to the local member; nil if there is none
 
-	hadQuorum       time.Time // the last successful probe
-	probing, probed time.Time // the start and the end of the last probe
-	noQuorum        error     // nil: the probe succeeded
-	serving, leader bool      // the local member
+	hadQuorum       time.Time // when a probe last succeeded
+	probing, probed time.Time // when the last probe started and ended
+	noQuorum        error     // nil if the last probe succeeded
+	serving, leader bool      // the local member's state
 	leaderID        uint64    // according to the local voter
 }
 
-// A view is what other goroutines read. It is immutable.
+// A view is an immutable snapshot of the Manager's state, for other goroutines to read.
 type view struct {
 	shared, own     *clientv3.Client
-	voter           bool  // own has a vote and reaches a quorum
+	voter           bool  // the local member is a voter and reaches a quorum
 	err             error // why shared is nil
 	status          api.StoreStatus
 	opened, started time.Time // see Manager
@@ -118,7 +118,7 @@ type view struct {
 
 var errNotProbed = errors.New("no voter has responded yet")
 
-// Open reads the saved state. Client works when it returns, and Run does the rest.
+// Open reads the saved state. Client is usable as soon as Open returns, and Run does the rest.
 func Open(o Options) *Manager {
 	m := &Manager{
 		o: o, address: o.Cluster.Address(), opened: time.Now(), changed: make(chan struct{}, 1),
@@ -144,7 +144,7 @@ func (m *Manager) Client() (c *clientv3.Client, incarnation uint64, err error) {
 	return v.shared, v.status.Incarnation, v.err
 }
 
-// Changed receives a token when the result of Client, or the quorum, has changed.
+// Changed signals that the result of Client, or the quorum, has changed.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
 // Status returns the result of the last round. Its incarnation is 0 if there is no store.
@@ -157,9 +157,9 @@ func (m *Manager) Status() api.StoreStatus {
 	return s
 }
 
-// lostQuorum reports whether no quorum is to be expected soon: gossip does not reach most voters either, or a probe has
-// failed and no voter has started or returned within deferFor. A round without a quorum takes seconds, so the peers
-// are newer than the view.
+// lostQuorum reports whether the quorum is unlikely to return soon. That is so if gossip cannot reach most voters
+// either, or if no voter has started or returned within deferFor. peers is passed in because it is more recent than the
+// view: a round without a quorum takes seconds.
 func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
 	margin, started := 0, v.started
 	for _, b := range filter(v.status.Members, func(b api.StoreMember) bool { return !b.Learner }) {
@@ -227,7 +227,7 @@ func (m *Manager) round(ctx context.Context) (hurry bool) {
 	return hurry || m.process != nil && !m.serving && time.Since(m.process.since) < 10*time.Second
 }
 
-// learn follows the store and the roster that gossip reports.
+// learn adopts the store and the newest roster that gossip reports.
 func (m *Manager) learn() {
 	m.receive()
 	known := m.saved.Store
@@ -245,7 +245,7 @@ func (m *Manager) learn() {
 		}
 		m.saved.Store = known
 		m.note("store.found", "store number %d of this cluster", known.Incarnation)
-		_ = m.save() // see below
+		_ = m.save() // retried below
 	}
 	var newest roster
 	for _, p := range m.peers {
@@ -259,7 +259,7 @@ func (m *Manager) learn() {
 	}
 }
 
-// connect keeps the clients in line with the store, the cluster keys and the voters.
+// connect updates the clients after a change of the store, the cluster keys or the voters.
 func (m *Manager) connect() {
 	if !m.saved.Store.exists() {
 		return
@@ -285,7 +285,8 @@ func (m *Manager) connect() {
 	m.report("create a client of the store", err)
 }
 
-// endpoints returns the local voter if it works, else those that work, else all.
+// endpoints returns the URLs for the shared client. It prefers the local voter if that is working, then the other
+// working voters, and otherwise returns all voters.
 func (m *Manager) endpoints() []string {
 	if m.serving {
 		return []string{clientURL(m.address)}
@@ -343,13 +344,13 @@ func (m *Manager) probeOwn(ctx context.Context) error {
 	return nil
 }
 
-// votersWork reports whether gossip shows a majority of the voters at work.
+// votersWork reports whether, according to gossip, a majority of the voters is working.
 func (m *Manager) votersWork() bool {
 	voters := m.saved.Roster.voters()
 	return len(filter(voters, func(v member) bool { return m.nodeOf(v).Serving })) > len(voters)/2
 }
 
-// show publishes the view for other goroutines, and closes the clients that it replaces.
+// show publishes a new view for other goroutines, and closes any clients that are no longer used.
 func (m *Manager) show() {
 	v := &view{shared: m.shared, own: m.own, voter: m.serving && m.own != nil, status: m.status(), opened: m.opened}
 	running, _ := v.status.Voters()
@@ -374,7 +375,7 @@ func (m *Manager) show() {
 	}
 	for _, c := range []*clientv3.Client{old.shared, old.own} {
 		if c != nil && c != v.shared && c != v.own {
-			_ = c.Close() // the error is that its context has ended
+			_ = c.Close() // Close only reports that its context has ended
 		}
 	}
 }
@@ -398,7 +399,8 @@ func (m *Manager) status() api.StoreStatus {
 	return s
 }
 
-// missingVoters returns how many voters a store with a quorum has lacked for longer than a learner may take.
+// missingVoters returns how many more voters the store should have. It reports them only if the store has a quorum and
+// has been short for longer than a learner may need to catch up.
 func (m *Manager) missingVoters() int {
 	nodes := 0
 	for _, p := range m.peers {
@@ -416,8 +418,8 @@ func (m *Manager) missingVoters() int {
 	return missing
 }
 
-// Release waits until the store keeps its quorum without this node, which drains or stops. It
-// returns at once if no change of the members can achieve that.
+// Release waits until the store can keep its quorum without this node, which is draining or stopping. It returns at
+// once if no membership change can achieve that.
 func (m *Manager) Release(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
@@ -441,7 +443,7 @@ func (m *Manager) Release(ctx context.Context) error {
 	return nil
 }
 
-// released reports whether the members stay as they are.
+// released reports whether this node can go, because no further membership change is pending or possible.
 func (m *Manager) released() bool {
 	if m.saved.Member == 0 || !m.leaving() {
 		return true
@@ -453,8 +455,8 @@ func (m *Manager) released() bool {
 	return next(m.seats(), m.spares()).verb == rest
 }
 
-// Stop calls Release and ends the local member, before lbd exits. If ctx ends first, Run ends the
-// member when it returns.
+// Stop calls Release and then stops the local member, before lbd exits. If ctx ends first, Run stops the member when it
+// returns.
 func (m *Manager) Stop(ctx context.Context) error {
 	m.stopping.Store(true)
 	return errors.Join(m.Release(ctx), m.do(ctx, func(context.Context) error {
@@ -473,12 +475,12 @@ func (m *Manager) close() {
 	}
 	for _, c := range []*clientv3.Client{m.shared, m.own} {
 		if c != nil {
-			_ = c.Close() // the error is that its context has ended
+			_ = c.Close() // Close only reports that its context has ended
 		}
 	}
 }
 
-// do executes f in Run, with a context that also ends with that of Run.
+// do executes f on Run's goroutine. f's context ends when ctx or Run's context does.
 func (m *Manager) do(ctx context.Context, f func(context.Context) error) error {
 	done := make(chan error, 1)
 	request := func(running context.Context) {
@@ -501,7 +503,7 @@ func (m *Manager) note(kind, format string, args ...any) {
 	m.o.Note(lb.Event{Time: time.Now(), Kind: kind, Subject: m.o.Node, Detail: fmt.Sprintf(format, args...)})
 }
 
-// report logs the error of an operation that each round repeats, when it changes.
+// report logs the error from an operation that is repeated every round, but only when the error changes.
 func (m *Manager) report(operation string, err error) {
 	if err == nil {
 		delete(m.failures, operation)

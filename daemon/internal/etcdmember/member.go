@@ -13,31 +13,31 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Bounds of the life of the local member.
+// These limits govern restarting and replacing the local member.
 const (
-	maxCrashes   = 3 // in a row, after which the member is replaced
+	maxCrashes   = 3 // consecutive crashes after which the member is replaced
 	stableAfter  = 30 * time.Second
-	firstRestart = 100 * time.Millisecond // doubles with each exit
+	firstRestart = 100 * time.Millisecond // restart delay; doubles with each exit
 	lastRestart  = 10 * time.Second
-	firstRejoin  = time.Second // after a replacement; quadruples with each further one
+	firstRejoin  = time.Second // delay before rejoining after a replacement; quadruples each time
 	lastRejoin   = 10 * time.Minute
-	listenFor    = 2 * time.Second  // for the records of peers, before a member resumes
-	deferFor     = 10 * time.Second // for the election or restart of other voters
+	listenFor    = 2 * time.Second  // wait for the peers' records before a member resumes
+	deferFor     = 10 * time.Second // wait for other voters to elect a leader or restart
 )
 
 // local is the state of this node's member.
 type local struct {
-	process  *process // nil: none runs
-	digest   string   // of the binary on disk
+	process  *process // nil if none is running
+	digest   string   // digest of the binary on disk
 	worked   time.Time
-	outdated time.Time // since when the process has other settings than a new one would
+	outdated time.Time // since when the process has been running with outdated settings
 
 	exits, crashes, replacements int
-	failure                      error // of the last process
+	failure                      error // why the last process failed
 	notBefore                    time.Time
 }
 
-// accept follows a roster if it is newer than the saved one.
+// accept adopts r if it is newer than the saved roster.
 //
 // Invariant: a node deletes the data of its member only if the store has committed the removal of
 // that member, or if the data is an old copy.
@@ -49,15 +49,15 @@ func (m *Manager) accept(r roster) {
 	m.saved.Roster = r
 	if id := m.saved.Member; id != 0 {
 		_, listed := r.find(id)
-		// A single voter writes and saves each roster itself. From an old image of its disk, it
-		// would elect itself and fork the store.
+		// A sole voter writes and saves every roster itself, so a gap in the versions means that its disk is an old
+		// image. If it ran, it would elect itself and fork the store.
 		if restored := len(old.voters()) == 1 && old.votes(id) && r.Version > old.Version+1; restored {
 			m.discard("its data is older than the store, as after the restore of a disk image")
 		} else if !listed {
 			m.discard("the store has removed it")
 		}
 	}
-	_ = m.save() // learn repeats it
+	_ = m.save() // learn retries after a failure
 }
 
 func (m *Manager) discard(why string) {
@@ -122,8 +122,8 @@ func (m *Manager) inspect() {
 	}
 }
 
-// mayRestart lets outdated voters restart one after the other. etcd cannot change the certificates
-// that it trusts at run time.
+// mayRestart reports whether it is this voter's turn to restart with new settings, so that voters restart one at a
+// time. Restarts are necessary because etcd cannot change its trusted certificates at run time.
 func (m *Manager) mayRestart() bool {
 	waited := time.Since(m.outdated)
 	if waited > deferFor || m.noQuorum != nil && m.noQuorum != errNotProbed {
@@ -146,9 +146,9 @@ func (m *Manager) failed(err error, crashed bool) {
 	}
 }
 
-// mayResume delays the first start of a member. If its disk is an old image, it has forgotten
-// entries that it acknowledged, and its vote could elect a leader that lacks them. So it waits
-// for the rosters of its peers, and lets the other voters elect a leader if they are a majority.
+// mayResume reports whether the member may start for the first time in this process. If its disk is an old image, it
+// has forgotten entries that it acknowledged, and its vote could elect a leader that lacks them. It therefore waits for
+// its peers' rosters, and lets the other voters elect a leader first if they form a majority.
 func (m *Manager) mayResume() bool {
 	waited := time.Since(m.opened)
 	if m.noQuorum == nil || m.exits > 0 || waited > deferFor {
@@ -167,7 +167,7 @@ func (m *Manager) resume() {
 	args := []string{"-mode", "resume"}
 	if self, _ := m.saved.Roster.find(m.saved.Member); self.Learner && !self.Started {
 		if m.noQuorum != nil {
-			return // the roster may be old, and the member may have a vote by now
+			return // the roster may be stale, and the member may already be a voter
 		}
 		var all []string
 		for _, b := range m.saved.Roster.Members {
@@ -180,7 +180,7 @@ func (m *Manager) resume() {
 	}
 }
 
-// invitation returns the member that the roster has for this node, if the node lacks its data.
+// invitation returns the roster's member for this node, if the node does not hold that member's data.
 func (m *Manager) invitation() (member, bool) {
 	for _, b := range m.saved.Roster.Members {
 		if b.ID != m.saved.Member && (b.Node == m.o.Node || b.Address == m.address) {
@@ -190,8 +190,8 @@ func (m *Manager) invitation() (member, bool) {
 	return member{}, false
 }
 
-// join starts the learner that the store has added for this node. It follows a probe, because
-// only a member that has never run may begin without data.
+// join starts the learner that the store has added for this node. It must run after a probe has refreshed the roster,
+// because only a member that has never run may start without data.
 func (m *Manager) join() {
 	b, invited := m.invitation()
 	if !invited || b.Started || !b.Learner || m.noQuorum != nil || m.saved.Member != 0 || m.leaving() || m.unfit() != nil {
@@ -207,7 +207,7 @@ func (m *Manager) join() {
 	m.resume()
 }
 
-// lost returns the member that the store must remove before this node can join again; 0: none.
+// lost returns the ID of the member that the store must remove before this node can join again, or 0.
 func (m *Manager) lost() uint64 {
 	if b, invited := m.invitation(); invited && (b.Started || m.unfit() != nil) {
 		return b.ID
@@ -222,7 +222,7 @@ func (m *Manager) leaving() bool {
 	return m.stopping.Load() || m.o.Draining() || m.saved.Member != 0 && checkSpace(m.o.DataDir, leaveSpace) != nil
 }
 
-// unfit returns why this node cannot start a new member.
+// unfit returns the reason why this node cannot start a new member, or nil.
 func (m *Manager) unfit() error {
 	if m.address.Port() > math.MaxUint16-peerOffset {
 		return fmt.Errorf("the store needs the ports up to %d after that of cluster.bind: choose a lower one", peerOffset)
@@ -269,11 +269,11 @@ func (m *Manager) stopProcess() {
 	m.process, m.own, m.serving, m.leader = nil, nil, false, false
 }
 
-// tag identifies the settings and the binary of a process. The binary on disk counts from the
-// next start of lbd on, which is its upgrade.
+// tag identifies the settings and the binary with which a process runs. A new binary on disk takes effect only when lbd
+// next starts, which is how the member is upgraded.
 func (m *Manager) tag(c credentials) string {
 	if m.digest == "" && m.process != nil {
-		_, m.digest, _ = strings.Cut(m.process.tag, " ") // it stays if no binary can replace it
+		_, m.digest, _ = strings.Cut(m.process.tag, " ") // keep the running binary's digest if none is found on disk
 		if program, err := findBinary(m.o.BinaryDirs); err == nil {
 			m.digest = digestOf(program)
 		}

@@ -31,18 +31,18 @@ type process struct {
 	pidfd   *os.File
 	tag     string // see Manager.tag
 	since   time.Time
-	life    context.Context // ends with the process
-	crashed bool            // it exited by itself; read after life has ended
+	life    context.Context // cancelled when the process exits
+	crashed bool            // it exited by itself; valid once life has ended
 }
 
-// A launch has the inputs of a process.
+// A launch holds what is needed to start a process.
 type launch struct {
 	program, runDir, dataDir, tag string
 	credentials                   credentials
 	args                          []string
 }
 
-// findBinary returns the path of lbd-store: the first one in dirs, else that in PATH.
+// findBinary returns the path of lbd-store, searching dirs first and then PATH.
 func findBinary(dirs []string) (string, error) {
 	for _, dir := range dirs {
 		if path, err := exec.LookPath(filepath.Join(dir, binaryName)); err == nil {
@@ -57,7 +57,7 @@ func findBinary(dirs []string) (string, error) {
 	return path, nil
 }
 
-// digestOf identifies the content of a binary; "": it is unreadable.
+// digestOf returns the SHA-256 digest of a file, or "" if it is unreadable.
 func digestOf(path string) string {
 	f, err := os.Open(path)
 	if err != nil {
@@ -71,10 +71,10 @@ func digestOf(path string) string {
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// start starts lbd-store, without privileges if lbd can drop them. Like a worker, it has a session
-// of its own and outlives lbd. It gets descriptors, because its user cannot enter data_dir.
+// start starts lbd-store, without privileges if lbd can drop them. Like a worker, it runs in its own session and
+// outlives lbd. It receives descriptors instead of paths, because its user cannot enter data_dir.
 func (l launch) start() (*process, error) {
-	// The store starts as root only if no other user can replace it: it may be anywhere in PATH.
+	// The binary may be anywhere in PATH, so it starts as root only if no other user can replace it.
 	trusted, _ := privilege.OpenBinary(l.program)
 	files, err := l.open(trusted)
 	defer func() {
@@ -102,8 +102,9 @@ func (l launch) start() (*process, error) {
 	return watch(pidfd, l.tag), nil
 }
 
-// assignData gives the data to the user of the process, and returns that user; nil: that of lbd.
-// Only the directory itself decides between the two, because an earlier store controlled its content.
+// assignData gives the data directory to the store's user, and returns that user, or nil if the process must run as
+// lbd's user. Only the chown of the directory itself decides this, because an earlier store process controlled what is
+// inside it.
 func (l launch) assignData() (*privilege.User, error) {
 	as := account()
 	if as == nil || errors.Is(os.Chown(l.dataDir, int(as.UID), int(as.GID)), unix.EPERM) { // as in some containers
@@ -115,8 +116,8 @@ func (l launch) assignData() (*privilege.User, error) {
 	return as, nil
 }
 
-// open returns the standard error of the process, and then its descriptors from 3 on. It opens
-// the binary if that is nil.
+// open returns the process's stderr, followed by its descriptors from 3 onwards. If program is nil, it opens the binary
+// itself.
 func (l launch) open(program *os.File) (files []*os.File, err error) {
 	keep := func(f *os.File, failed error) {
 		files, err = append(files, f), errors.Join(err, failed)
@@ -138,7 +139,7 @@ func (l launch) open(program *os.File) (files []*os.File, err error) {
 func logPath(runDir string) string  { return filepath.Join(runDir, "store.log") }
 func lockPath(runDir string) string { return filepath.Join(runDir, "store.lock") }
 
-// memoryFile keeps a secret off the disk.
+// memoryFile returns an in-memory file with the given content, which keeps secrets off the disk.
 func memoryFile(content []byte) (*os.File, error) {
 	fd, err := unix.MemfdCreate(binaryName, unix.MFD_CLOEXEC)
 	if err != nil {
@@ -149,7 +150,7 @@ func memoryFile(content []byte) (*os.File, error) {
 	return f, err
 }
 
-// account returns the user of the process; nil: that of lbd.
+// account returns the user to run lbd-store as, or nil for lbd's own user.
 func account() *privilege.User {
 	if u := privilege.StoreUser(); os.Geteuid() == 0 && privilege.CanBecome(u) {
 		return &u
@@ -157,7 +158,7 @@ func account() *privilege.User {
 	return nil
 }
 
-// adopt returns the process that holds the lock in a run directory; nil: none does.
+// adopt returns the lbd-store process that holds the lock in runDir, or nil.
 func adopt(runDir string) *process {
 	f, err := os.Open(lockPath(runDir))
 	if err != nil {
@@ -169,7 +170,7 @@ func adopt(runDir string) *process {
 	if err != nil {
 		return nil
 	}
-	if holder(f) != pid { // the pid may belong to a later process
+	if holder(f) != pid { // check again, in case the pid has been reused
 		unix.Close(pidfd)
 		return nil
 	}
@@ -177,7 +178,7 @@ func adopt(runDir string) *process {
 	return watch(pidfd, string(tag))
 }
 
-// holder returns the pid of the process that has locked a file; 0: none has.
+// holder returns the pid of the process that has locked f, or 0.
 func holder(f *os.File) int {
 	lock := unix.Flock_t{Type: unix.F_WRLCK}
 	if unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock) != nil || lock.Type == unix.F_UNLCK {
@@ -186,9 +187,10 @@ func holder(f *os.File) int {
 	return int(lock.Pid)
 }
 
-// watch waits for the end of a process. After an upgrade of lbd, an adopted one is still a child.
+// watch returns a process whose exit is awaited in the background. It also reaps it, since even an adopted process is
+// still a child after an lbd upgrade.
 func watch(pidfd int, tag string) *process {
-	_ = unix.SetNonblock(pidfd, true) // for the poller of the runtime
+	_ = unix.SetNonblock(pidfd, true) // so that the Go runtime's poller can wait on it
 	life, end := context.WithCancel(context.Background())
 	p := &process{pidfd: os.NewFile(uintptr(pidfd), binaryName), tag: tag, since: time.Now(), life: life}
 	raw, _ := p.pidfd.SyscallConn() // it fails only for a nil file
@@ -229,7 +231,7 @@ func (p *process) release() {
 	<-p.life.Done()
 }
 
-// lastWords returns the line of the log that explains the end of a process.
+// lastWords returns the log line that explains why the process exited.
 func lastWords(runDir string) string {
 	text, _ := os.ReadFile(logPath(runDir))
 	last := "no message"
@@ -248,7 +250,7 @@ func lastWords(runDir string) string {
 	return fmt.Sprintf("%.300s (see %s)", last, logPath(runDir))
 }
 
-// trimLog bounds the log. The process appends, so it continues at the beginning.
+// trimLog empties the log if it exceeds maxLog. The process opened it for appending, so it continues at the start.
 func trimLog(runDir string) {
 	if st, err := os.Stat(logPath(runDir)); err == nil && st.Size() > maxLog {
 		_ = os.Truncate(logPath(runDir), 0) // the next call tries again

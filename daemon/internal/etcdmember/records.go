@@ -11,17 +11,17 @@ import (
 
 var topic = gossip.Topic[record]{Spec: gossip.Store}
 
-// A record is what a node publishes about the store. Only that of a member changes at run time.
+// A record is what a node gossips about the store. In normal operation only the records of member nodes change.
 type record struct {
 	Store    identity       `json:"store,omitzero"`
 	Claim    identity       `json:"claim,omitzero"` // the store that the node is about to start
-	Address  netip.AddrPort `json:"address"`        // of its gossip
+	Address  netip.AddrPort `json:"address"`        // the node's gossip address
 	Spare    bool           `json:"spare,omitempty"`
 	Leaving  bool           `json:"leaving,omitempty"`
-	Member   uint64         `json:"member,omitempty"` // whose data it has
-	Lost     uint64         `json:"lost,omitempty"`   // the member that it should be, and cannot
+	Member   uint64         `json:"member,omitempty"` // ID of the member whose data the node holds
+	Lost     uint64         `json:"lost,omitempty"`   // ID of the member that the node should run, but cannot
 	Running  bool           `json:"running,omitempty"`
-	Serving  bool           `json:"serving,omitempty"` // its member votes and reaches a quorum
+	Serving  bool           `json:"serving,omitempty"` // its member is a voter and reaches a quorum
 	Leader   bool           `json:"leader,omitempty"`
 	Outdated bool           `json:"outdated,omitempty"` // its member waits for its turn to restart
 	Roster   roster         `json:"roster,omitzero"`
@@ -29,8 +29,8 @@ type record struct {
 
 // An identity names a store.
 type identity struct {
-	ID          int64  `json:"id"`                   // the time of its start, in nanoseconds
-	Recoveries  uint64 `json:"recoveries,omitempty"` // that led to it
+	ID          int64  `json:"id"`                   // when the store was created, in Unix nanoseconds
+	Recoveries  uint64 `json:"recoveries,omitempty"` // the number of recoveries that led to this store
 	Incarnation uint64 `json:"incarnation"`
 	Origin      int64  `json:"origin,omitempty"` // the ID of the first store in its line of recoveries
 	Since       int64  `json:"since,omitempty"`  // when that line began, or a node brought it to this cluster
@@ -39,8 +39,8 @@ type identity struct {
 func (i identity) exists() bool { return i.ID != 0 }
 func (i identity) name() string { return fmt.Sprintf("store-%x", i.ID) }
 
-// precedence is positive if a replaces b. A recovered store replaces its predecessors. Of two unrelated
-// stores, the one stays that has been in this cluster for longer.
+// precedence is positive if a should replace b. A recovered store replaces its predecessors. Of two unrelated stores,
+// the one that has been in this cluster longer wins.
 func precedence(a, b identity) int {
 	if a.Origin != b.Origin {
 		return cmp.Or(cmp.Compare(b.Since, a.Since), cmp.Compare(b.Origin, a.Origin))
@@ -48,7 +48,7 @@ func precedence(a, b identity) int {
 	return cmp.Or(cmp.Compare(a.Recoveries, b.Recoveries), cmp.Compare(b.ID, a.ID))
 }
 
-// merge returns the store that stays by precedence.
+// merge returns whichever of the two stores has precedence.
 func merge(a, b identity) identity {
 	if !a.exists() || b.exists() && precedence(b, a) > 0 {
 		a, b = b, a
@@ -56,7 +56,7 @@ func merge(a, b identity) identity {
 	return supersede(a, b)
 }
 
-// supersede returns a with an incarnation above that of b, so that no node sees two stores with the same number.
+// supersede returns a with its incarnation raised above b's, so that no node sees two stores with the same number.
 func supersede(a, b identity) identity {
 	if b.exists() && a.ID != b.ID {
 		b.Incarnation++
@@ -68,8 +68,9 @@ func supersede(a, b identity) identity {
 	return a
 }
 
-// rivals reports whether the store that loses by precedence began in this cluster, without knowledge of the other.
-// Then age proves nothing: most nodes may have been reinstalled while the last node of the older store was down.
+// rivals reports whether the store that loses by precedence was created in this cluster without knowledge of the other.
+// Age then proves nothing. For example, most nodes may have been reinstalled while the last node of the older store was
+// down.
 func rivals(a, b identity) bool {
 	if precedence(a, b) > 0 {
 		a, b = b, a
@@ -77,8 +78,8 @@ func rivals(a, b identity) bool {
 	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
 }
 
-// choose returns the store that this node follows. Of two rivals, the older one stays if it is in use. Otherwise the
-// node leaves its store only if the other has most of its voters, and at least as many live nodes.
+// choose returns the store that this node should follow. Of two rivals, the older one wins if it is in use. Otherwise
+// the node leaves its own store only if the other still has most of its voters, and at least as many live nodes.
 func (m *Manager) choose(own, other identity) identity {
 	if !rivals(own, other) {
 		return merge(own, other)
@@ -96,14 +97,16 @@ func (m *Manager) choose(own, other identity) identity {
 
 // support describes the live nodes that follow a store.
 type support struct {
-	nodes  int  // including those of its successors
-	viable bool // they have the data of most of its voters
-	// inUse is set if several voters have formed a quorum. A single one does so at once, even after years offline.
+	nodes  int  // includes nodes that follow one of its successors
+	viable bool // these nodes hold the data of most of its voters
+	// inUse is set if several voters have formed a quorum. A sole voter does not count, because it forms a quorum at
+	// once, even after years offline.
 	inUse bool
 }
 
 func (m *Manager) support(store identity) support {
-	// The own record may be unpublished. An election does not change the choice of this node.
+	// Build this node's record here, since it may not be published yet. Use hadQuorum, so that an election does not
+	// change the choice.
 	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster, Serving: !m.hadQuorum.IsZero()}}
 	for name, p := range m.peers {
 		if p.alive && name != m.o.Node {
@@ -124,8 +127,8 @@ func (m *Manager) support(store identity) support {
 	return support{nodes: len(all), viable: viable, inUse: viable && serving && present > 1}
 }
 
-// A roster lists the members. The node of the leader writes it to the store after each change, so
-// every roster was committed, and versions order them even where no quorum is reachable.
+// A roster lists the store's members. The leader's node writes it to the store after each change. Every roster has
+// therefore been committed, and its version orders it even on nodes that cannot reach a quorum.
 type roster struct {
 	Version int64    `json:"version"`
 	Members []member `json:"members"`
@@ -134,9 +137,9 @@ type roster struct {
 type member struct {
 	ID      uint64         `json:"id"`
 	Node    string         `json:"node"`
-	Address netip.AddrPort `json:"address"` // of the node's gossip
+	Address netip.AddrPort `json:"address"` // the node's gossip address
 	Learner bool           `json:"learner,omitempty"`
-	Started bool           `json:"started,omitempty"` // it has joined, so it needs its data from now on
+	Started bool           `json:"started,omitempty"` // it has joined, so from now on it cannot start without its data
 }
 
 func (r roster) find(id uint64) (member, bool) {
@@ -155,7 +158,7 @@ func (r roster) votes(id uint64) bool {
 	return listed && !m.Learner
 }
 
-// The ports of a member follow that of its gossip and that of the shared cache.
+// A member's ports are offsets from the node's gossip port. Offset 1 is taken by the shared cache.
 const (
 	clientOffset = 2
 	peerOffset   = 3
@@ -170,7 +173,7 @@ func clientURL(gossip netip.AddrPort) string {
 }
 func peerURL(gossip netip.AddrPort) string { return "https://" + offset(gossip, peerOffset).String() }
 
-// A peer is the last record of a node, this one included.
+// A peer is the latest record from one node, which may be this node.
 type peer struct {
 	record
 	alive bool
@@ -193,7 +196,7 @@ func (m *Manager) nodeOf(b member) record {
 	return record{}
 }
 
-// publish sends the record of this node, if it has changed. A cluster without a store has none.
+// publish gossips this node's record if it has changed. While there is no store, nodes publish no record.
 func (m *Manager) publish() {
 	if !m.saved.Store.exists() && !m.claim.exists() {
 		_ = topic.Withdraw(m.o.Cluster) // only a large record can fail

@@ -23,8 +23,8 @@ import (
 // one store cannot talk to its successor at the same address.
 type credentials struct {
 	name    string
-	own     []byte // PEM: certificate and private key, of the first cluster key
-	trusted []byte // PEM: the certificates of all cluster keys
+	own     []byte // PEM certificate and private key, derived from the first cluster key
+	trusted []byte // PEM certificates derived from all cluster keys
 }
 
 func newCredentials(store identity, secrets [][]byte) (credentials, error) {
@@ -42,8 +42,8 @@ func newCredentials(store identity, secrets [][]byte) (credentials, error) {
 	return c, nil
 }
 
-// deriveCertificate is deterministic, like the signatures of Ed25519. The certificate never
-// expires: it ends with its cluster key.
+// deriveCertificate returns the same certificate on every node, which is possible because Ed25519 signatures are
+// deterministic. The certificate never expires, and is valid for as long as its cluster key is.
 func deriveCertificate(name string, secret []byte) (certificate, key []byte, err error) {
 	seed, err := hkdf.Key(sha256.New, secret, nil, name, ed25519.SeedSize)
 	if err != nil {

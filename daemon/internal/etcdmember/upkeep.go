@@ -20,15 +20,15 @@ import (
 
 // Intervals and bounds of the upkeep.
 const (
-	upkeepEvery   = 30 * time.Second // on average; members must not defragment at the same time
+	upkeepEvery   = 30 * time.Second // an average; randomised so that members do not defragment together
 	upkeepTimeout = 2 * time.Minute
 	backupEvery   = time.Hour
 	keptBackups   = 24
 	backupPage    = 32       // keys per request; a value can have 1.5 MiB
-	smallDatabase = 64 << 20 // bytes that need no upkeep
+	smallDatabase = 64 << 20 // a database up to this many bytes needs no upkeep
 )
 
-// An entry is a key of the store in a backup.
+// An entry is one key and its value in a backup.
 type entry struct {
 	Key   []byte `json:"key"`
 	Value []byte `json:"value"`
@@ -49,14 +49,14 @@ func (m *Manager) runUpkeep(ctx context.Context) {
 	}
 }
 
-// upkeep is what one pass leaves to the next.
+// upkeep is the state that one maintenance pass leaves for the next.
 type upkeep struct {
-	revision int64 // of the last pass
+	revision int64 // etcd's revision at the last pass
 	backedUp int64 // revision of the last backup
 }
 
-// shrink keeps the database small. etcd compacts by itself, but keeps 1000 revisions of any size,
-// never returns space, and rejects writes from its quota on until the alarm is cleared.
+// shrink keeps the database small. etcd compacts by itself, but it keeps 1000 revisions whatever their size, and never
+// returns space to the file system. Once it reaches its quota, it also rejects writes until the alarm is cleared.
 func (u *upkeep) shrink(ctx context.Context, c *clientv3.Client, small int64) error {
 	s, err := statusOf(ctx, c)
 	if err != nil {
@@ -89,7 +89,7 @@ func (m *Manager) backUp(ctx context.Context, c *clientv3.Client, u *upkeep) err
 		}
 	}
 	if checkSpace(m.o.DataDir, joinSpace) != nil {
-		return nil // the member needs the rest
+		return nil // the member needs the remaining space
 	}
 	path := filepath.Join(m.dir("backups"), time.Now().UTC().Format("20060102T150405Z")+".json.gz")
 	if err := writeBackup(ctx, c, path); err != nil {
@@ -113,8 +113,8 @@ func (m *Manager) backups() (all []string) {
 	return all
 }
 
-// writeBackup writes the keys of one revision, except those that end with a lease. Unlike a
-// snapshot of etcd, the file needs no tool to restore it, and has no members.
+// writeBackup writes all keys at one revision, except those with a lease. Unlike an etcd snapshot, the file needs no
+// special tool to restore, and contains no membership.
 func writeBackup(ctx context.Context, c *clientv3.Client, path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
@@ -149,7 +149,7 @@ func writeBackup(ctx context.Context, c *clientv3.Client, path string) error {
 	return f.CloseAtomicallyReplace()
 }
 
-// readBackup returns all entries or none: gzip has a checksum.
+// readBackup returns all of a backup's entries, or an error. The gzip checksum detects a damaged file.
 func readBackup(path string) (all []entry, err error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -9,30 +9,30 @@ import (
 
 // Bounds of the choice of voters.
 const (
-	largeSite    = 7                // nodes from which five vote instead of three
-	suspectAfter = 5 * time.Second  // a voter that is down for less may only wait for an election
-	replaceAfter = time.Minute      // a spare node replaces a voter that is down; a learner must catch up
-	forgetAfter  = 30 * time.Minute // a voter that is down is removed without a replacement
+	largeSite    = 7                // with this many nodes or more, there are five voters instead of three
+	suspectAfter = 5 * time.Second  // a voter that is down for less time may just be awaiting an election
+	replaceAfter = time.Minute      // downtime before a spare replaces a voter; also a learner's time to catch up
+	forgetAfter  = 30 * time.Minute // downtime before a voter is removed even without a replacement
 )
 
-// A seat is a member of the store with what gossip reports about its node.
+// A seat is a member of the store, together with what gossip reports about its node.
 type seat struct {
 	member
 	leader  bool
-	working bool           // a voter reaches a quorum; a learner runs
-	leaving bool           // the node drains or stops, or its disk is almost full
-	lost    bool           // the node lacks the data of the member, or cannot run it
-	down    time.Duration  // since a voter last worked; since a learner was added
-	moved   netip.AddrPort // the new address of the node; invalid: it has not changed
+	working bool           // for a voter, it reaches a quorum; for a learner, it is running
+	leaving bool           // the node is draining or stopping, or its disk is almost full
+	lost    bool           // the node lacks the member's data, or cannot run it
+	down    time.Duration  // time since a voter last worked, or since a learner was added
+	moved   netip.AddrPort // the node's new address; zero if it has not changed
 }
 
-// A spare is a live node that is no member and can become one.
+// A spare is a live node that is not a member but could become one.
 type spare struct {
 	name    string
 	address netip.AddrPort
 }
 
-// A step is one change of the members.
+// A step is one membership change.
 type step struct {
 	verb   verb
 	member member
@@ -47,12 +47,12 @@ const (
 	promote verb = "promote"
 	remove  verb = "remove"
 	move    verb = "move" // to another address
-	lead    verb = "lead" // the member becomes the leader, so that it can remove the present one
+	lead    verb = "lead" // make the member the leader, so that it can remove the current one
 )
 
-// next returns the next change of the members. The node of the leader executes it.
+// next returns the next membership change. The leader's node executes it.
 //
-// Invariant: if a majority of the voters works, it does so after the step. The leader is never
+// Invariant: if a majority of the voters is working before the step, it still is afterwards. The leader is never
 // removed, so two nodes that leave at the same time cannot remove each other.
 func next(seats []seat, spares []spare) step {
 	voters := filter(seats, func(s seat) bool { return !s.Learner })
@@ -75,7 +75,7 @@ func next(seats []seat, spares []spare) step {
 	switch {
 	case learner >= 0 && seats[learner].Started && seats[learner].working:
 		if len(voters) >= want && first.replaceable() && !first.working {
-			return dismiss(first, voters) // first, because a larger store needs a larger majority
+			return dismiss(first, voters) // remove before promoting, because more voters need a larger majority
 		}
 		return step{promote, seats[learner].member}
 	case learner < 0 && lasting < want && len(spares) > 0:
@@ -90,7 +90,8 @@ func next(seats []seat, spares []spare) step {
 	return step{}
 }
 
-// wanted returns the number of voters for a number of nodes. Five stay until nodes are missing.
+// wanted returns how many voters the store should have, given the number of nodes. Once there are five, they stay until
+// fewer than five nodes remain.
 func wanted(voters []seat, nodes int) int {
 	nodes -= len(filter(voters, seat.replaceable))
 	if nodes >= largeSite || nodes >= 5 && len(voters) >= 5 {
@@ -99,8 +100,8 @@ func wanted(voters []seat, nodes int) int {
 	return 3
 }
 
-// blocksMaintenance reports whether the voters that stay are no majority. Otherwise a voter that
-// leaves keeps its vote, so that it counts again as soon as it returns.
+// blocksMaintenance reports whether the store would lose its quorum when the leaving voters stop. If it would not, a
+// leaving voter keeps its vote, so that it counts again as soon as it returns.
 func blocksMaintenance(voters []seat) bool {
 	staying := len(filter(voters, seat.stays))
 	return slices.ContainsFunc(voters, seat.leaves) && staying > 0 && staying <= len(voters)/2
@@ -124,7 +125,7 @@ func (s seat) leaves() bool      { return s.working && s.leaving }
 func (s seat) uncertain() bool   { return !s.working && !s.lost && !s.leaving && s.down < suspectAfter }
 func (s seat) replaceable() bool { return s.leaving || s.down >= replaceAfter }
 
-// byDispensability sorts the voter first whose removal costs least.
+// byDispensability orders voters so that the one whose removal costs least comes first.
 func byDispensability(a, b seat) int {
 	rank := func(s seat) int {
 		return slices.Index([]bool{!s.working && s.replaceable(), !s.working, s.leaving && !s.leader, s.leaving, !s.leader, true}, true)

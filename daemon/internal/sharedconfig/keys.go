@@ -23,7 +23,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// keys is the prefix of a cluster in the store. Below it are:
+// keys is a cluster's key prefix in the store. The keys below it are:
 //
 //	head                   the headValue of the newest revision; every write of a revision compares and sets it
 //	text/NUMBER/SUM/PIECE  the compressed text of a revision
@@ -53,17 +53,17 @@ func (k keys) getQueue() clientv3.Op {
 
 func ticketsOf(queue []*mvccpb.KeyValue) (all []string) {
 	for _, kv := range queue {
-		if kv.Lease != 0 { // a backup of the store can restore keys without their leases
+		if kv.Lease != 0 { // skip keys that a backup restored without their leases
 			all = append(all, string(kv.Key))
 		}
 	}
 	return all
 }
 
-// headValue is the value of the key head.
+// headValue is the value stored under the head key.
 type headValue struct {
 	Entry
-	More bool `json:"more,omitempty"` // further edits were waiting for their turn
+	More bool `json:"more,omitempty"` // more edits were queued when this one was committed
 }
 
 // Bounds of the store.
@@ -71,12 +71,12 @@ const (
 	pieceBytes  = 512 << 10 // etcd rejects requests beyond 1.5 MiB by default
 	keptEntries = 1000
 	keptTexts   = 50
-	keptBytes   = 64 << 20 // of compressed texts; fewer than keptTexts stay if they are large
-	maxDeparted = 32       // reports of former nodes
+	keptBytes   = 64 << 20 // total for compressed texts; if they are large, fewer than keptTexts are kept
+	maxDeparted = 32       // reports from former nodes that are tolerated before a cleanup
 	maxText     = 256 << 20
 
-	quickTry    = 200 * time.Millisecond // a read that is expected to fail
-	firstTry    = time.Second            // of a read
+	quickTry    = 200 * time.Millisecond // timeout for a read that is expected to fail
+	firstTry    = time.Second            // timeout for the first attempt at a read
 	requestTime = 5 * time.Second
 	textTime    = 30 * time.Second
 )
@@ -91,17 +91,18 @@ type connection struct {
 type view struct {
 	connection
 	head             Document
-	headRev, lockRev int64 // etcd's revisions of the last changes; 0: there is no such key
+	headRev, lockRev int64 // etcd's ModRevision of each key; 0 if the key does not exist
 	lock             *LockedError
-	lease            clientv3.LeaseID // of the lock
+	lease            clientv3.LeaseID // the lock's lease
 	queue            []string         // tickets, in the order of arrival
-	report           []byte           // of this node
+	report           []byte           // this node's Report, as stored
 }
 
-// nextOrigin returns the origin of a revision that continues the shared configuration, or begins it.
+// nextOrigin returns the Origin for the next revision. That is the head's origin, or a new random one for the first
+// revision.
 func (v view) nextOrigin() string { return cmp.Or(v.head.Origin, rand.Text()[:12]) }
 
-// read returns a view that has every write that was acknowledged before the call.
+// read returns a view that includes every write acknowledged before the call.
 func (r *Replica) read(ctx context.Context) (view, error) {
 	v, err := r.readKeys(ctx)
 	if err == nil {
@@ -110,7 +111,7 @@ func (r *Replica) read(ctx context.Context) (view, error) {
 	return v, err
 }
 
-// readKeys is read without the text of the head.
+// readKeys is like read, but does not fetch the head's text.
 func (r *Replica) readKeys(ctx context.Context) (v view, err error) {
 	var found [][]*mvccpb.KeyValue
 	v.connection, found, err = r.get(ctx, clientv3.OpGet(r.keys.head()), clientv3.OpGet(r.keys.lock()),
@@ -149,10 +150,11 @@ func (r *Replica) addText(ctx context.Context, v *view) (err error) {
 	return err
 }
 
-// get reads ranges linearizably. It repeats the request, because a member may lack a leader for a moment, and the
-// Store may replace its client.
+// get reads key ranges linearizably. It retries, because a member may briefly lack a leader and the Store may replace
+// its client.
 func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
-	// A try that hangs is repeated on another connection. All tries together outlast an election on a busy host.
+	// An attempt that hangs is retried on another connection. Together the attempts last longer than an election on a
+	// busy host.
 	for i, limit := range []time.Duration{firstTry, firstTry, 2 * firstTry, 2 * firstTry, 4 * firstTry} {
 		limited, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), limit)
 		to, found, err = r.getOnce(limited, ranges)
@@ -175,8 +177,8 @@ func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection
 	return to, nil, noQuorum(err)
 }
 
-// checkQuorum fails at once if the store is known to lack a quorum. It still sends one request, because that
-// knowledge is some seconds old.
+// checkQuorum fails quickly if the store is known to lack a quorum. It still sends one request to be sure, because that
+// knowledge may be a few seconds old.
 func (r *Replica) checkQuorum(ctx context.Context) error {
 	if !r.hopeless() {
 		return nil
@@ -205,7 +207,7 @@ func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connect
 	return to, found, nil
 }
 
-// hopeless reports whether the store lacks a quorum for longer than an election.
+// hopeless reports whether the store has lacked a quorum for longer than an election takes.
 func (r *Replica) hopeless() bool {
 	status := r.Status()
 	return status.Lost || status.External && r.failing.Load()
@@ -229,7 +231,7 @@ func decode(kv *mvccpb.KeyValue, v any) error {
 }
 
 func encode(v any) string {
-	text, _ := json.Marshal(v) // the types of this package have no field that can fail
+	text, _ := json.Marshal(v) // this package's types cannot fail to marshal
 	return string(text)
 }
 
@@ -241,7 +243,7 @@ func (r *Replica) text(ctx context.Context, c *clientv3.Client, e Entry) ([]byte
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), textTime)
 	defer cancel()
 	packed, err := r.pieces(ctx, c, e, clientv3.WithSerializable())
-	if err == nil && sum(packed) != e.Sum { // that member may lag
+	if err == nil && sum(packed) != e.Sum { // the member that answered may lag, so read again linearizably
 		packed, err = r.pieces(ctx, c, e)
 	}
 	if err != nil {
@@ -284,8 +286,9 @@ func pack(text []byte) []byte {
 // errConflict reports that the store has changed since a view was read.
 var errConflict = errors.New("another edit came first")
 
-// write makes d the newest revision, unless the head or the lock has changed since v. Only the last request changes
-// the head; it has the last piece, so that most documents need one request.
+// write makes d the newest revision, unless the head or the lock has changed since v. A large text is written in
+// pieces, and only the last request changes the head. That request also carries the last piece, so most configurations
+// need only one.
 func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfiles.Set, more ...clientv3.Op) error {
 	oldFiles, err := r.writeFiles(ctx, v, files)
 	if err != nil {
@@ -309,7 +312,7 @@ func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfi
 	return r.swap(ctx, v, slices.Concat(ops, oldFiles, more)...)
 }
 
-// swap executes ops if the head and the lock are still those of v.
+// swap executes ops in a transaction, provided that the head and the lock have not changed since v.
 func (r *Replica) swap(ctx context.Context, v view, ops ...clientv3.Op) error {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), requestTime)
 	defer cancel()
@@ -323,8 +326,8 @@ func (r *Replica) swap(ctx context.Context, v view, ops ...clientv3.Op) error {
 	return err
 }
 
-// prune returns the deletions that bound the store when e becomes the head. They include the pieces of edits that
-// lost against e, and higher numbers of an earlier incarnation.
+// prune returns the deletions that limit the store's size when e becomes the head. They also remove the pieces of edits
+// that lost the race against e, and any higher-numbered revisions from an earlier incarnation of the store.
 func (k keys) prune(e Entry, packedBytes int) []clientv3.Op {
 	n := e.Generation.Counter
 	between := func(from, to string) clientv3.Op { return clientv3.OpDelete(from, clientv3.WithRange(to)) }

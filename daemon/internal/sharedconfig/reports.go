@@ -13,20 +13,20 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// Report is the result of a node's last comparison with the store. It is in the store, because gossip would send
+// Report is the result of a node's last comparison with the store. It is kept in the store, because gossip would send
 // each report to every node.
 type Report struct {
-	Incarnation uint64         `json:"incarnation"` // of the store
-	Seen        state.Revision `json:"seen"`        // the head
+	Incarnation uint64         `json:"incarnation"` // the store's incarnation
+	Seen        state.Revision `json:"seen"`        // the head revision that the node saw
 	Runs        state.Revision `json:"runs,omitzero"`
 	Independent bool           `json:"independent,omitempty"`
-	Error       string         `json:"error,omitempty"`   // why it cannot apply Seen
-	Removed     bool           `json:"removed,omitempty"` // an operator has taken it out of the cluster
+	Error       string         `json:"error,omitempty"`   // why the node cannot apply Seen
+	Removed     bool           `json:"removed,omitempty"` // an operator has removed the node from the cluster
 
-	written int64 // etcd's revision
+	written int64 // etcd's ModRevision of the report
 }
 
-// report writes the Report of this node, if it has changed.
+// report writes this node's Report to the store, if it has changed.
 func (f *follower) report(ctx context.Context, v view) error {
 	own := f.o.Local()
 	r := Report{Incarnation: v.incarnation, Seen: v.head.Revision, Runs: own.Revision, Independent: !own.Follows(v.head.Revision)}
@@ -48,8 +48,8 @@ func (f *follower) report(ctx context.Context, v view) error {
 	return nil
 }
 
-// Remove marks the report of a node that an operator takes out of the cluster, until its next start. It only logs a
-// failure, because a node can leave without a quorum.
+// Remove marks a node's report as Removed when an operator takes the node out of the cluster. The mark lasts until the
+// node next starts. A failure is only logged, because a node may leave while there is no quorum.
 func (r *Replica) Remove(ctx context.Context, name string) {
 	if name == r.o.Node {
 		r.removed.Store(true)
@@ -81,7 +81,7 @@ func (r *Replica) markRemoved(ctx context.Context, key string) error {
 	return err
 }
 
-// Reports returns the reports of all nodes, by name. They come from one member, so they may be slightly old.
+// Reports returns all nodes' reports, by name. They are read from a single member, so they may be slightly out of date.
 func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	c, _, err := r.o.Store.Client()
 	if err != nil {
@@ -105,8 +105,8 @@ func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	return all, nil
 }
 
-// unheard returns a live node that may have a newer shared configuration than the head; "": there is none. That is possible
-// only before the first edit in a new store.
+// unheard returns the name of a live node that may have a newer shared configuration than the head, or "". That is
+// possible only before the first edit in a new store.
 func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	if v.head.Exists() && !v.head.Offered && v.head.Incarnation >= v.incarnation {
 		return "", nil
@@ -125,8 +125,8 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	return "", nil
 }
 
-// Await returns the result of a revision on each node, once every live node has one or ctx ends. It omits this
-// node if that has applied the revision.
+// Await waits until every live node has reported a result for the revision, or until ctx ends, and returns the results.
+// It omits this node if it has applied the revision.
 func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.NodeResult {
 	var all []api.NodeResult
 	reports := map[string]Report{}
@@ -146,7 +146,7 @@ func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.Node
 	return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.o.Node && v.State == api.EditApplied })
 }
 
-// watchReports adds the reports that arrive within pollEvery, and returns early if they are complete.
+// watchReports adds the reports that arrive within pollEvery to reports. It returns true as soon as complete does.
 func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, complete func() bool) bool {
 	c, _, err := r.o.Store.Client()
 	if err != nil {
@@ -168,8 +168,8 @@ func (r *Replica) verdicts(reports map[string]Report, revision state.Revision) (
 	return all
 }
 
-// forgetDeparted removes the reports of nodes that gossip no longer lists, once there are many. A node that returns
-// writes its report again.
+// forgetDeparted deletes the reports of nodes that gossip no longer lists, once there are maxDeparted of them. A node
+// that returns writes its report again.
 func (r *Replica) forgetDeparted(ctx context.Context, reports map[string]Report) {
 	departed := maps.Clone(reports)
 	delete(departed, r.o.Node)

@@ -14,18 +14,18 @@ import (
 )
 
 const (
-	sessionIdle = 2 * time.Second        // after the last edit
-	pollEvery   = 250 * time.Millisecond // beside the watch, which misses events while it connects
-	turnLease   = 2 * time.Second        // how long a dead node delays the edits behind it
-	maxLeft     = 1000                   // tickets; an edit that waits for more polls
+	sessionIdle = 2 * time.Second        // how long a session stays open after the last edit
+	pollEvery   = 250 * time.Millisecond // polling backs up the watch, which misses events while it connects
+	turnLease   = 2 * time.Second        // how long a dead node can delay the edits queued behind it
+	maxLeft     = 1000                   // most removed tickets remembered; an edit further back relies on polling
 )
 
-// A session watches the queue and the reports for the edits of this node, and has the lease of their tickets. It
-// ends soon after the last edit, because with a permanent watch each report would reach every node.
+// A session watches the queue and the reports on behalf of this node's edits, and holds the lease for their tickets. It
+// ends soon after the last edit, because a permanent watch would send each report to every node.
 //
-// The queue is only for fairness, so that a slow node is not overtaken forever: the comparison of the head keeps
-// edits apart. The mutex of etcd's package concurrency does not fit, because it ignores the context when it gives
-// up without a quorum.
+// The queue exists only for fairness, so that a slow node is not overtaken forever. Correctness comes from the
+// compare-and-swap on the head. The mutex in etcd's concurrency package is unsuitable, because it ignores the context
+// when it gives up without a quorum.
 type session struct {
 	client *clientv3.Client
 	keys   keys
@@ -33,8 +33,8 @@ type session struct {
 	end    func()
 
 	// Owned by the edit that holds Replica.editing.
-	lease   clientv3.LeaseID // 0: none
-	expire  func()           // ends its renewal
+	lease   clientv3.LeaseID // 0 if none has been granted
+	expire  func()           // stops renewing the lease
 	tickets int
 
 	mu      sync.Mutex // guards the fields below
@@ -42,10 +42,10 @@ type session struct {
 	idle    *time.Timer
 	changed chan struct{} // closed after an event
 	reports map[string]Report
-	left    map[string]bool // tickets, since this node has last entered the queue
+	left    map[string]bool // tickets that have left the queue since this node last entered it
 }
 
-// join returns the session of a client. The caller calls leave.
+// join returns the session for a client, and starts one if necessary. The caller must call leave.
 func (r *Replica) join(c *clientv3.Client) *session {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -98,7 +98,8 @@ func (s *session) receive(events []*clientv3.Event) {
 	s.changed = make(chan struct{})
 }
 
-// await returns when the events meet a condition, after pollEvery, or when ctx ends. It calls met with s.mu held.
+// await waits until met returns true, for at most pollEvery or until ctx ends, and reports whether it did. It calls met
+// with s.mu held.
 func (s *session) await(ctx context.Context, met func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, pollEvery)
 	defer cancel()
@@ -117,13 +118,13 @@ func (s *session) await(ctx context.Context, met func() bool) bool {
 	}
 }
 
-// awaitTurn waits for the tickets before one to leave a queue, for at most pollEvery.
+// awaitTurn waits, for at most pollEvery, until the tickets ahead of ticket have left the queue.
 func (s *session) awaitTurn(ctx context.Context, queue []string, ticket string) {
 	ahead := queue[:max(0, slices.Index(queue, ticket))]
 	s.await(ctx, func() bool { return !slices.ContainsFunc(ahead, func(t string) bool { return !s.left[t] }) })
 }
 
-// awaitReports adds the reports that arrive to all, until they are complete, for at most pollEvery.
+// awaitReports adds arriving reports to all until complete returns true, for at most pollEvery.
 func (s *session) awaitReports(ctx context.Context, all map[string]Report, complete func() bool) bool {
 	return s.await(ctx, func() bool {
 		for name, r := range s.reports {
@@ -135,7 +136,7 @@ func (s *session) awaitReports(ctx context.Context, all map[string]Report, compl
 	})
 }
 
-// enter appends a ticket to the queue, and returns both. After an error the ticket may exist as well.
+// enter appends a ticket to the queue, and returns the ticket and the queue. The ticket may exist even after an error.
 func (s *session) enter(ctx context.Context, node string) (ticket string, queue []string, err error) {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), requestTime)
 	defer cancel()

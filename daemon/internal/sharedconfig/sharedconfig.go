@@ -33,8 +33,9 @@ type Store interface {
 	Client() (c *clientv3.Client, incarnation uint64, err error)
 	// Create starts the store with this node as its first voter. It fails if a peer has a store.
 	Create(ctx context.Context) error
-	Changed() <-chan struct{} // a token after a change of Client or the quorum; the Replica is the only reader
-	Status() api.StoreStatus  // does not block
+	// Changed signals a change of Client or of the quorum. The Replica must be its only reader.
+	Changed() <-chan struct{}
+	Status() api.StoreStatus // does not block
 }
 
 // Entry describes a revision in the history.
@@ -45,8 +46,8 @@ type Entry struct {
 	Action  string    `json:"action"`
 	Bytes   int       `json:"bytes"`
 	Sum     string    `json:"sum"`               // digest of the compressed text
-	Files   string    `json:"files,omitempty"`   // ID of its sharedfiles.Set; "": it has none
-	Offered bool      `json:"offered,omitempty"` // it comes from the disk of a node, not from an edit
+	Files   string    `json:"files,omitempty"`   // ID of its sharedfiles.Set; empty if it has no files
+	Offered bool      `json:"offered,omitempty"` // copied from a node's disk, rather than created by an edit
 }
 
 // Document is a revision with its text.
@@ -55,31 +56,31 @@ type Document struct {
 	Text []byte
 }
 
-// Exists reports whether d is a revision. It is none before the first adoption.
+// Exists reports whether d is a real revision. There is none before the first adoption.
 func (d Document) Exists() bool { return !d.Generation.IsZero() }
 
 // Local is the configuration that this node runs.
 type Local struct {
-	Revision state.Revision // zero: the file owns the objects
+	Revision state.Revision // zero if the file owns the objects
 	Text     []byte
 	Files    *sharedfiles.Set
-	Trial    bool // Text is an unconfirmed change of Revision
-	// Independent is set if the file of the node has objects. They stay in use until an adoption after revision
-	// number Released.
+	Trial    bool // Text is an unconfirmed change on top of Revision
+	// Independent is set if the node's own file defines objects. They stay in use until the cluster makes an adoption
+	// with a revision number above Released.
 	Independent bool
 	Released    uint64
 }
 
-// Follows reports whether the node applies a revision of the cluster.
+// Follows reports whether the node should apply r, rather than keep the objects in its own file.
 func (l Local) Follows(r state.Revision) bool { return !l.Independent || r.Adoption > l.Released }
 
-// ContinuesIn reports whether d is the revision of the node, or a later one that it would apply.
+// ContinuesIn reports whether d is the node's own revision, or a later one that it would apply.
 func (l Local) ContinuesIn(d Document) bool {
 	return d.Exists() && l.Follows(d.Revision) && !d.Unrelated(l.Revision) && d.Compare(l.Revision) >= 0
 }
 
-// Needs reports whether the node should switch to d. Two revisions can have one number if the store was restored
-// from a backup; that of the store counts.
+// Needs reports whether the node should switch to d. Two different revisions can have the same number if the store was
+// restored from a backup. The store's revision then wins.
 func (l Local) Needs(d Document) bool {
 	if !l.ContinuesIn(d) {
 		return false
@@ -92,8 +93,8 @@ type Peer struct {
 	Name     string
 	Alive    bool
 	Starting bool           // it has not published the fields below yet
-	Holds    bool           // its objects are in a shared configuration
-	Apart    bool           // it uses an external store and this node the embedded one, or the reverse
+	Holds    bool           // its objects come from a shared configuration
+	Apart    bool           // it uses an external store while this node uses the embedded one, or vice versa
 	Runs     state.Revision // zero while it is connected to the store
 }
 
@@ -101,12 +102,12 @@ type Peer struct {
 type Options struct {
 	Cluster, Node string
 	Store         Store
-	Seeds         int                                   // other nodes that cluster.join lists
+	Seeds         int                                   // number of other nodes in cluster.join
 	Local         func() Local                          // does not block
-	Peers         func() []Peer                         // without those that left; does not block
+	Peers         func() []Peer                         // excludes nodes that have left; does not block
 	Apply         func(context.Context, Document) error // switches the node to a revision, if it still needs it
-	Changed       func()                                // after a change of State; does not block
-	Secrets       func() [][]byte                       // protect the files; several during a rotation of the cluster key
+	Changed       func()                                // called after State changes; does not block
+	Secrets       func() [][]byte                       // keys that protect the files; several during a cluster key rotation
 	Log           *slog.Logger
 }
 
@@ -114,7 +115,7 @@ type Options struct {
 type State struct {
 	Compared bool       // false until the first comparison has ended
 	Err      error      // why the store cannot be read; api.ErrNoStore if there is none
-	Drift    *api.Drift // the newest revision, if this node cannot apply it
+	Drift    *api.Drift // set if this node cannot apply the newest revision
 }
 
 // Replica edits and follows the shared configuration for one node.
@@ -123,20 +124,20 @@ type Replica struct {
 	keys      keys
 	began     time.Time
 	wake      chan struct{}
-	editing   chan struct{}             // holds a token during an edit of this node
-	waiting   atomic.Int32              // edits, for that token
+	editing   chan struct{}             // semaphore held during an edit on this node
+	waiting   atomic.Int32              // number of edits waiting for editing
 	failing   atomic.Bool               // reads have failed for longer than an election
 	removed   atomic.Bool               // see Remove
-	reached   atomic.Pointer[time.Time] // the end of the last linearizable read
-	newest    atomic.Pointer[Document]  // the last one that was read or written, so that its text is fetched once
-	rewrapped atomic.Pointer[time.Time] // see tendFileKeys; nil: it is due
+	reached   atomic.Pointer[time.Time] // when the last linearizable read succeeded
+	newest    atomic.Pointer[Document]  // caches the last revision read or written, so that its text is fetched once
+	rewrapped atomic.Pointer[time.Time] // when tendFileKeys last succeeded; nil if it is due
 
 	mu      sync.Mutex // guards the two below
 	state   State
-	session *session // the last one; nil: none yet
+	session *session // the latest session, or nil
 }
 
-// New returns a Replica; Run lets it follow the store.
+// New returns a Replica. Call Run to make it follow the store.
 func New(o Options) *Replica {
 	return &Replica{o: o, keys: keys("/cirque/" + o.Cluster + "/"), began: time.Now(),
 		wake: make(chan struct{}, 1), editing: make(chan struct{}, 1)}
@@ -155,7 +156,8 @@ func (r *Replica) Alone() bool {
 	return r.o.Seeds == 0 && len(r.o.Peers()) == 0 && !r.hasStore() && r.o.Local().Revision.Generation.IsZero()
 }
 
-// Status returns the state of the store. Only the replica sends requests to an external one, so it has the result.
+// Status returns the state of the store. For an external store it fills in the quorum itself, because only the Replica
+// sends requests there.
 func (r *Replica) Status() api.StoreStatus {
 	status := r.o.Store.Status()
 	if s := r.State(); status.External {
@@ -163,7 +165,8 @@ func (r *Replica) Status() api.StoreStatus {
 			status.Error = s.Err.Error()
 		}
 	} else if at := r.reached.Load(); at != nil && !status.Probed.IsZero() && at.After(status.Probed) {
-		status.Quorum, status.Lost, status.Error = true, false, "" // a probe that fails takes seconds
+		// A read has succeeded since; a failing probe takes seconds, so it may be stale.
+		status.Quorum, status.Lost, status.Error = true, false, ""
 	}
 	return status
 }
@@ -184,7 +187,7 @@ var (
 
 // UnknownError reports that the store did not respond to a commit, which may still take effect.
 type UnknownError struct {
-	Request string // an edit with this ID takes effect at most once
+	Request string // the request ID; repeating the edit with it is safe
 	Err     error
 }
 
@@ -204,7 +207,7 @@ func (e *LockedError) Error() string {
 		e.By, e.Node, e.Until.UTC().Format(time.RFC3339))
 }
 
-// sleep returns early with the error of ctx.
+// sleep waits for d, or returns ctx's error if that ends first.
 func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):

@@ -1,8 +1,8 @@
 // Package sharedfiles lets the certificates, lists and pages of a cluster travel with its configuration, without
 // giving their private keys to those who can read the store or a snapshot of it.
 //
-// A Set is compressed and encrypted once, with a random key of its own. The store has that key only wrapped by the keys of the
-// cluster, so their rotation rewrites 60 bytes per set and key.
+// A Set is compressed and encrypted once, with its own random key. The store holds that key only in wrapped form,
+// encrypted with each cluster key. Rotating a cluster key therefore rewrites just 60 bytes per set and key.
 //
 //	set, err := sharedfiles.New(files)
 //	put(set.ID(), sharedfiles.Wrap(set.Key(), secrets), set.Sealed())
@@ -38,7 +38,7 @@ var (
 	ErrKey      = errors.New("the files are encrypted with another key of the cluster")
 )
 
-// Set has the files of one or more revisions. It never changes, and nil is an empty one.
+// Set holds the files of one or more revisions. It is immutable, and nil is the empty set.
 type Set struct {
 	files map[string]api.File
 	data  []byte // the key, then the encrypted files
@@ -92,7 +92,7 @@ func newSet(files map[string]api.File, data []byte) *Set {
 	return &Set{files, data, hex.EncodeToString(sum[:16])}
 }
 
-// ID identifies the set, and reveals nothing about its files. That of an empty one is "".
+// ID identifies the set, and reveals nothing about its files. An empty set has the ID "".
 func (s *Set) ID() string {
 	if s == nil {
 		return ""
@@ -130,7 +130,7 @@ func Wrap(key []byte, secrets [][]byte) (wrapped []byte) {
 	return wrapped
 }
 
-// Unwrap returns the key if Wrap had one of the secrets, and ErrKey otherwise.
+// Unwrap decrypts a result of Wrap using any of the secrets. It returns ErrKey if none of them fits.
 func Unwrap(wrapped []byte, secrets [][]byte) ([]byte, error) {
 	for one := range slices.Chunk(wrapped, wrappedBytes) {
 		for _, secret := range secrets {
