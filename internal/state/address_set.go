@@ -39,7 +39,8 @@ func (s AddressSet) Contains(address string) bool {
 	return i < s.Len() && at(i) == want
 }
 
-// hashAddress must be the same in all versions, because old workers get their state from a new supervisor.
+// hashAddress hashes a backend address. It must not change between versions, because old workers get their state from a
+// new supervisor.
 func hashAddress(address string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(address))

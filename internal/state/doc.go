@@ -1,5 +1,5 @@
-// Package state has the facts that decide where traffic goes and that change without a reload: a backend fails its
-// check, an operator drains it, a canary gets a larger share.
+// Package state holds the facts that decide where traffic goes and that can change without a reload. For example, a
+// backend fails its check, an operator drains it, or a canary gets a larger share.
 //
 // The node collects them in a [State] and sends that to its workers. [Select] turns them into the backends of a pool
 // that may get traffic:

@@ -16,10 +16,10 @@ type Generation struct {
 
 func (g Generation) String() string { return strconv.FormatUint(g.Counter, 10) + "@" + g.Node }
 
-// IsZero reports whether g names nothing.
+// IsZero reports whether g is the zero value, which names no generation.
 func (g Generation) IsZero() bool { return g == Generation{} }
 
-// Compare orders generations by their counters, then by name.
+// Compare orders generations by counter, and then by node name.
 func (g Generation) Compare(o Generation) int {
 	return cmp.Or(cmp.Compare(g.Counter, o.Counter), cmp.Compare(g.Node, o.Node))
 }
@@ -38,24 +38,30 @@ func (g *Generation) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// Revision identifies a version of the document that the nodes of a cluster share, which has their listeners,
-// routes, pools and services. A reload of the settings of a node keeps the revision.
+// Revision identifies a version of a cluster's shared configuration, which holds the listeners, routes, pools and
+// services. Reloading a node's settings does not change the revision.
 type Revision struct {
-	// Generation is the name that operators see: the number of the revision, and the node of its edit. It is zero
-	// until a store has the document.
-	Generation  Generation `json:"generation,omitzero"`
-	Incarnation uint64     `json:"incarnation,omitempty"` // of the store that ordered the edit; 0: none did
-	Inherited   Generation `json:"inherited,omitzero"`    // the generation of an edit that no store ordered
-	Adoption    uint64     `json:"adoption,omitempty"`    // number of the last revision that switched all nodes from their files
-	Origin      string     `json:"origin,omitempty"`      // random; chosen for the first revision in a store, and kept by all later ones
+	// Generation is the name that operators see. It consists of the revision's number and the node on which the edit
+	// was made. It is zero until the shared configuration is in a store.
+	Generation Generation `json:"generation,omitzero"`
+	// Incarnation identifies the store that ordered the edit. It is 0 if no store did.
+	Incarnation uint64 `json:"incarnation,omitempty"`
+	// Inherited is the generation of an edit that a node made without a store.
+	Inherited Generation `json:"inherited,omitzero"`
+	// Adoption is the number of the last revision that switched all nodes from their own files to the shared
+	// configuration.
+	Adoption uint64 `json:"adoption,omitempty"`
+	// Origin is a random ID that is chosen for the first revision in a store, and kept by all later ones.
+	Origin string `json:"origin,omitempty"`
 }
 
-// Unrelated reports whether the revisions belong to different documents, so that their order means nothing.
+// Unrelated reports whether the revisions belong to different shared configurations, so that comparing them is
+// meaningless.
 func (r Revision) Unrelated(o Revision) bool {
 	return r.Origin != "" && o.Origin != "" && r.Origin != o.Origin
 }
 
-// IsZero reports whether r names nothing.
+// IsZero reports whether r is the zero value, which names no revision.
 func (r Revision) IsZero() bool { return r == Revision{} }
 
 // Compare orders revisions. An edit in a recovered store is newer than all edits in the stores before it.

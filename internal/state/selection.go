@@ -8,18 +8,20 @@ import (
 )
 
 // Select decides which backends of a pool may get new traffic, and gives a reason for each one. The proxy, the L4
-// services and `lbctl explain` must agree about that, so none of them has a rule of its own.
+// services and `lbctl explain` must agree on this, so they all use this function.
 //
-// A backend that an operator has excluded gets no traffic. For the others, the first line that applies decides:
+// A backend that an operator has excluded gets no traffic. For the others, the first matching line applies:
 //
+//	condition                           selected backends
 //	balance: first                      one backend, see selectFirst
-//	too few are up, and no backup is    all but the backups, whatever their health
+//	too few are up, and no backup is    all except the backups, whatever their health
 //	too few are up                      those that are up, and the backups
-//	some are up                         these
+//	some are up                         those that are up
 //	a backup is up                      the backups
 //	otherwise                           the busy and the ejected ones, which may still respond
 //
-// A backend without the result of its check counts as up only if no other is up or busy, and its role does not matter.
+// A backend that has no check result yet counts as up only if no other backend is up or busy, and the pool does not
+// depend on backend roles (Policy.AwaitsCheck).
 //
 // Select is pure, and takes linear time.
 func Select(p Policy, backends []Backend) Selection {
@@ -70,9 +72,9 @@ func Select(p Policy, backends []Backend) Selection {
 
 // selectFirst selects the backend of a pool with a single writer, such as the primary of a database.
 //
-// A backend without the result of a check does not begin to serve, because it may be a standby. It may also be the
-// writer. So after a start, when no backend serves yet, those behind it wait for its result: otherwise the one with
-// the fastest check would get the first writes.
+// A backend without a check result does not start serving, because it may be a standby. But it may also be the writer.
+// So after startup, while no backend is serving yet, the backends listed after it wait for its result. Otherwise the
+// backend with the fastest check would get the first writes.
 //
 // A busy backend serves if no other can take over.
 func (s *Selection) selectFirst(p Policy, backends []Backend) {
@@ -101,7 +103,8 @@ func (s *Selection) selectFirst(p Policy, backends []Backend) {
 	}
 }
 
-// selectBusy selects the busy backend that serves already, or else the first one, with backups last.
+// selectBusy selects the busy backend that is already serving, or else the first busy one, preferring those that are
+// not backups.
 func (s *Selection) selectBusy(backends []Backend) {
 	for i, b := range backends {
 		if s.Verdicts[i] != Busy || b.Superseded {
@@ -118,7 +121,8 @@ func (s *Selection) selectBusy(backends []Backend) {
 	s.mark(s.Selected, LastResort)
 }
 
-// selectPrimary selects the backend b at index i, or none. Only the supervisor replaces a primary, because all nodes must agree.
+// selectPrimary selects the primary b, at index i, if it can serve, and otherwise no backend. Only the supervisor may
+// replace a primary, because all nodes must agree on it.
 func (s *Selection) selectPrimary(p Policy, b Backend, i int) {
 	v := s.Verdicts[i]
 	s.mark(s.Healthy, NotPrimary)
@@ -142,14 +146,14 @@ func (s *Selection) mark(backends []int, v Verdict) {
 	}
 }
 
-// Policy has the facts of a pool that Select needs.
+// Policy holds what Select needs to know about a pool.
 type Policy struct {
-	Panic         float64 // share of the backends, from 0 to 1, below which too few are up
+	Panic         float64 // "too few are up" means fewer than this share of the backends, from 0 to 1
 	OneAtATime    bool    // balance: first
 	KeepsPrimary  bool    // see State.Primaries
 	HasCheck      bool
 	AwaitsCheck   bool // a new backend may have the wrong role, so it has to pass its check first
-	RemovedServes bool // the backend that got the traffic until now has left the pool
+	RemovedServes bool // the backend that was getting the traffic has been removed from the pool
 }
 
 // PolicyOf returns the policy with which the proxy uses a pool.
@@ -159,8 +163,9 @@ func PolicyOf(p *config.Pool) Policy {
 
 func (p Policy) awaits(b Backend) bool { return p.AwaitsCheck && b.Health == lb.Unknown && !b.Serves }
 
-// primary returns the index of the only backend that may serve, or -1 if the order of the list decides. A worker
-// gets a configuration before the state that names its primary, and keeps the serving backend meanwhile.
+// primary returns the index of the only backend that may serve, or -1 if the list order decides. A worker receives a
+// new configuration before the state that names its primary, so in the meantime it keeps the backend that is already
+// serving.
 func (p Policy) primary(backends []Backend) int {
 	if !p.KeepsPrimary {
 		return -1
@@ -171,19 +176,19 @@ func (p Policy) primary(backends []Backend) int {
 	return slices.IndexFunc(backends, func(b Backend) bool { return b.Serves && !b.Superseded && b.Verdict() == Usable })
 }
 
-// Backend has the facts of a backend that Select needs.
+// Backend holds what Select needs to know about a backend.
 type Backend struct {
-	Weight     int // of the configuration
+	Weight     int // the configured weight, before any override
 	Backup     bool
 	Health     lb.Health
 	Admin      Admin
-	Ejected    bool // because its requests fail
-	Serves     bool // the previous selection has it, so it continues while a changed check has no result
+	Ejected    bool // ejected because its requests are failing
+	Serves     bool // it was selected last time, so it continues while a changed check has no result
 	Primary    bool // see State.Primaries
-	Superseded bool // a newer configuration has another writer, see State.Writers
+	Superseded bool // a newer configuration has a different writer; see State.Writers
 }
 
-// Backend returns the facts of a configured backend, with its health and its override.
+// Backend returns the input to Select for a configured backend, including its health and its override.
 func (s *State) Backend(id lb.BackendID, weight int, backup bool) Backend {
 	return Backend{Weight: weight, Backup: backup, Health: s.HealthOf(id), Admin: s.Admin[id], Primary: s.Primaries[id.Pool] == id.Address}
 }
@@ -209,20 +214,21 @@ func (b Backend) Verdict() Verdict {
 
 // Selection is the result of Select. Its indices refer to the list of backends.
 type Selection struct {
-	Selected      []int     // get new traffic
-	Healthy       []int     // could get it, and are not down, busy or ejected; backups come last
-	Verdicts      []Verdict // of each backend
-	TooFewUp      bool      // by Policy.Panic
+	Selected      []int     // the backends that get new traffic
+	Healthy       []int     // eligible backends that are not down, busy or ejected; backups come last
+	Verdicts      []Verdict // one for each backend
+	TooFewUp      bool      // fewer backends are up than Policy.Panic requires
 	IgnoresHealth bool      // too few are up, and no backup can help
 }
 
-// Availability ranks the pools of a split, or of a chain of fallbacks. The first pool of the highest rank serves.
+// Availability ranks the pools in a split or in a chain of fallbacks. The first pool with the highest rank gets the
+// traffic.
 type Availability uint8
 
-// The ranks, from the lowest.
+// These are the ranks, lowest first.
 const (
-	Unavailable Availability = iota // no backend
-	Degraded                        // only backends that are down, busy or ejected
+	Unavailable Availability = iota // no backend is selected
+	Degraded                        // only backends that are down, busy or ejected are selected
 	Available
 )
 
@@ -243,8 +249,8 @@ type Verdict uint8
 // Backends with the first three verdicts get traffic.
 const (
 	Usable      Verdict = iota
-	UsedInPanic         // down, busy or ejected, but too few backends are up
-	LastResort          // busy or ejected, but no other backend is left
+	UsedInPanic         // down, busy or ejected, but used because too few backends are up
+	LastResort          // busy or ejected, but used because no other backend is left
 
 	Disabled
 	Drained
@@ -256,7 +262,7 @@ const (
 	BehindUnchecked // balance: first waits for the check of an earlier backend
 	Standby         // balance: first uses another backend
 	NotPrimary      // another backend is the primary, whatever this one claims
-	IdleBackup      // enough other backends are up
+	IdleBackup      // a backup that is not needed, because enough other backends are up
 )
 
 // GetsTraffic reports whether the backend may get new requests, connections and flows.

@@ -15,11 +15,11 @@ import (
 type Admin struct {
 	Drain bool      `json:"drain,omitempty"` // no new requests; current ones finish
 	Since time.Time `json:"since,omitzero"`  // start of the drain
-	Cut   bool      `json:"cut,omitempty"`   // drain.timeout is over: current requests are cut
-	// KeepSessions: the drain has lasted for less than sticky.drain_timeout, so the backend still
-	// gets the requests of its sticky sessions.
+	Cut   bool      `json:"cut,omitempty"`   // drain.timeout has passed, so current requests are aborted
+	// KeepSessions is set while the drain has lasted less than sticky.drain_timeout. The backend then still gets the
+	// requests of its sticky sessions.
 	KeepSessions bool `json:"keep_sessions,omitempty"`
-	Disable      bool `json:"disable,omitempty"` // no new requests; current ones are cut
+	Disable      bool `json:"disable,omitempty"` // no new requests, and current ones are aborted
 	Weight       *int `json:"weight,omitempty"`  // replaces the configured weight
 }
 
@@ -38,46 +38,43 @@ func (a Admin) Excludes() bool { return Backend{Weight: 1, Admin: a}.Verdict().I
 // weight of 0 keeps only new sessions away.
 func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessions }
 
-// State is the input of the workers besides the configuration: observed health and operator
-// overrides.
+// State is what the workers need besides the configuration, mainly observed health and operator overrides.
 type State struct {
 	// Health lists the backends that fail their check, and Up has, for each pool, those that pass it. HealthOf combines the two.
 	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
 	Up     map[string]AddressSet      `json:"up,omitempty"`
 
 	Admin map[lb.BackendID]Admin `json:"admin,omitempty"`
-	// Primaries has the address of the only backend that may serve each pool with config.Pool.KeepsPrimary.
+	// Primaries maps each pool with config.Pool.KeepsPrimary to the address of the only backend that may serve it.
 	Primaries map[string]string `json:"primaries,omitempty"`
-	// Writers has the addresses that may serve each pool with balance: first. Only draining workers get it, because
-	// they keep an earlier configuration, in which another backend may be the first.
+	// Writers maps each pool with balance: first to the addresses that may serve it. Only draining workers get it,
+	// because they may run an older configuration in which a different backend comes first.
 	Writers map[string][]string `json:"writers,omitempty"`
-	// Draining: the node leaves; responses carry Connection: close, HTTP/2
-	// connections get GOAWAY.
+	// Draining is set while the node drains. Responses then carry Connection: close, and HTTP/2 connections get GOAWAY.
 	Draining bool `json:"draining,omitempty"`
-	// Cut: the drain has lasted longer than drain.timeout; client connections
-	// that are still open are closed.
+	// Cut is set once the drain has lasted longer than drain.timeout. Client connections that are still open are then
+	// closed.
 	Cut bool `json:"cut,omitempty"`
-	// Partitioned says that a peer is cut off and may be alive. Packets of clients that arrive there are then lost.
+	// Partitioned is set if a peer is cut off but may be alive. Client packets that arrive at that peer are lost.
 	Partitioned bool `json:"partitioned,omitempty"`
-	// Moved are clients whose rows have another owner. Their connections drain, so that they end
+	// Moved lists the clients whose rows now belong to another node. Their connections are drained, so that they end
 	// between two requests. Tunnels and requests in progress continue.
 	Moved []netip.AddrPort `json:"moved,omitempty"`
-	// Listeners lists the listeners that drain: new connections are rejected, and open ones
-	// are asked to close. True: drain.timeout is over, and the remaining connections are
-	// closed.
+	// Listeners lists the draining listeners, which reject new connections and ask open ones to close. The value is
+	// true once drain.timeout has passed, and the remaining connections are then closed.
 	Listeners map[string]bool `json:"listeners,omitempty"`
-	// SessionKey is the secret of the cookies of sticky sessions, equal on all nodes; nil: each
-	// process creates its own.
+	// SessionKey is the secret for sticky session cookies, and is the same on all nodes. If it is nil, each process
+	// creates its own.
 	SessionKey []byte `json:"session_key,omitempty"`
-	// QUICSecret is the secret of connection IDs and resets, equal on all nodes; nil: no listener
-	// has HTTP/3. Workers get it with their UDP sockets.
+	// QUICSecret is the secret for QUIC connection IDs and resets, and is the same on all nodes. It is nil if no
+	// listener serves HTTP/3. Workers receive it with their UDP sockets.
 	QUICSecret []byte `json:"-"`
-	// Canaries has the share of the requests that each canary gets, from 0 to 1, by config.Promote.ID.
-	// It replaces the weights of the split.
+	// Canaries maps each canary's config.Promote.ID to its share of the requests, from 0 to 1. The share replaces the
+	// weights of the split.
 	Canaries map[string]float64 `json:"canaries,omitempty"`
 	// Banned lists the networks with an active ban, sorted. None lies within protect.allow.
 	Banned []netip.Prefix `json:"banned,omitempty"`
-	// Cache lists the nodes that share the HTTP cache; nil: this node does not share its own.
+	// Cache lists the nodes that share the HTTP cache. It is nil if this node does not share its cache.
 	Cache *CacheSharing `json:"cache,omitempty"`
 }
 
@@ -93,7 +90,7 @@ func (s *State) MayWrite(id lb.BackendID) bool {
 	return !isListed || slices.Contains(writers, id.Address)
 }
 
-// Disabled returns the backends whose current requests an override cuts.
+// Disabled returns the backends whose current requests must be aborted because of an override.
 func (s *State) Disabled() map[lb.BackendID]bool {
 	disabled := map[lb.BackendID]bool{}
 	for id, a := range s.Admin {
@@ -109,9 +106,9 @@ func (s *State) Disabled() map[lb.BackendID]bool {
 type CacheSharing struct {
 	Self    string         `json:"self"`             // name of this node
 	Bind    netip.AddrPort `json:"bind"`             // where this node serves the others
-	Nodes   []CacheNode    `json:"nodes,omitempty"`  // that own responses; a draining node owns none
+	Nodes   []CacheNode    `json:"nodes,omitempty"`  // the nodes that own responses; a draining node owns none
 	Others  []CacheNode    `json:"others,omitempty"` // live nodes that own no responses; they get invalidations
-	Secrets [][]byte       `json:"secrets"`          // by which nodes authenticate each other; the first one is current
+	Secrets [][]byte       `json:"secrets"`          // nodes authenticate each other with these; the first one is current
 }
 
 // CacheNode is a node that owns a share of the responses.
@@ -130,7 +127,8 @@ func (s *State) HealthOf(id lb.BackendID) lb.Health {
 	return h
 }
 
-// OnlyUpDiffers returns the sorted names of the pools in which other backends are up than in old. If anything else differs too, it returns nil.
+// OnlyUpDiffers returns the sorted names of the pools whose set of up backends differs from old. It returns nil if
+// anything else differs too.
 func (s State) OnlyUpDiffers(old State) (pools []string) {
 	for pool, set := range s.Up {
 		if !bytes.Equal(set, old.Up[pool]) {

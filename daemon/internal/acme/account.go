@@ -20,7 +20,8 @@ type account struct {
 // keepAccount is how long the key of an account is kept.
 const keepAccount = 100 * 365 * 24 * time.Hour
 
-// accountID returns the ID of the account for a CA and a customer of it.
+// accountID returns the ID of the account record. It is derived from the CA's URL and, if set, the external account
+// binding ID.
 func accountID(a *config.ACMESettings) string {
 	text := a.URL()
 	if a.EAB != nil {
@@ -29,8 +30,8 @@ func accountID(a *config.ACMESettings) string {
 	return hexDigest([]byte(text))[:idLength]
 }
 
-// ensureAccount creates the key of the account if there is none. If nodes create several at the
-// same time, the oldest one gets the highest rank, and all nodes use it.
+// ensureAccount creates the account key if there is none. If several nodes create one at the same time, the oldest key
+// gets the highest rank, and all nodes end up using it.
 func (m *Manager) ensureAccount(a *config.ACMESettings) {
 	id := accountKind + accountID(a)
 	if m.storage.read(id, new(account)) > 0 || !m.owns(id) && !m.takesOver(id, m.replicas.rank(id), true, m.now()) {
@@ -44,7 +45,7 @@ func (m *Manager) ensureAccount(a *config.ACMESettings) {
 		saved := account{string(encodeKey(key)), thumbprint, a.URL(), now.UTC()}
 		err = m.storage.save(id, uint64(math.MaxInt64-now.UnixMilli()), now.Add(keepAccount), saved)
 	}
-	if err != nil && m.storage.unwritable() == nil { // exchange reports the disk
+	if err != nil && m.storage.unwritable() == nil { // exchange already reports disk errors
 		m.o.Log.Error("create the key of the ACME account", "err", err)
 	}
 }

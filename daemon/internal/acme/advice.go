@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// maxErrorText bounds an error in records and events. CAs quote the response of the web server.
+// maxErrorText limits the length of errors in records and events, because CAs quote the web server's response.
 const maxErrorText = 500
 
 func errorText(err error) string {
@@ -21,7 +21,7 @@ func errorText(err error) string {
 	return text[:min(len(text), maxErrorText)]
 }
 
-// advice has the next step for an operator, by the type of a problem (RFC 8555, section 6.7).
+// advice maps an ACME problem type (RFC 8555, section 6.7) to what the operator should do next.
 var advice = map[string]string{
 	acme.ProblemTypeRateLimited:             "wait, or use acme.directory: staging for tests",
 	acme.ProblemTypeCAA:                     "permit this CA in the CAA record of the domain",
@@ -33,10 +33,10 @@ var advice = map[string]string{
 	acme.ProblemTypeUserActionRequired:      "follow the instructions of the CA",
 }
 
-// errRecord is the result for a DNS record that lbd could not create.
+// errRecord means that lbd could not create a DNS record.
 var errRecord = errors.New("create the DNS record")
 
-// advise returns the next step for an operator after an attempt of a node. All nodes show it.
+// advise returns what the operator should do after an attempt failed on the named node. All nodes display the result.
 func advise(err error, a *config.ACMESettings, node string) string {
 	var problem acme.Problem
 	var invalid x509.CertificateInvalidError
@@ -68,10 +68,10 @@ func advise(err error, a *config.ACMESettings, node string) string {
 	return "if the next attempts fail as well, check the settings in acme and the status of the CA"
 }
 
-// advice returns the next step for the type of the challenge, and the problem that the CA had with it.
+// advice returns what the operator should do, based on the challenge type and the problem that the CA reported.
 func (e *proofError) advice() string {
 	var problem acme.Problem
-	_ = errors.As(e.err, &problem) // without one, the type is empty
+	_ = errors.As(e.err, &problem) // if there is no Problem, its type stays empty
 	target, check := "domain", "its addresses in DNS, the firewall"
 	if isAddress(e.authorization.Identifier.Value) {
 		target, check = "address", "its route, the firewall"
@@ -85,7 +85,7 @@ func (e *proofError) advice() string {
 			": acme.dns must change their zone, and acme.dns.wait must exceed the time until all have it"
 	case problem.Type == acme.ProblemTypeDNS:
 		return "create A or AAAA records for the domain"
-	case e.challenge.Type == acme.ChallengeTypeTLSALPN01: // the problem for a closed port differs between CAs
+	case e.challenge.Type == acme.ChallengeTypeTLSALPN01: // CAs report a closed port with different problem types
 		return fmt.Sprintf("let the CA reach port 443 of the %s: check %s, that a listener with tls has that port, "+
 			"and that no proxy in front terminates TLS", target, check)
 	case problem.Type == acme.ProblemTypeConnection:

@@ -13,22 +13,22 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Bounds of the search for the name of a record.
+// These limit the search for the name at which a challenge record belongs.
 const (
 	maxAliases    = 8
-	maxServers    = 2 // name servers of a zone that are queried
+	maxServers    = 2 // most name servers queried per zone
 	queryTimeout  = 3 * time.Second
 	searchTimeout = 30 * time.Second
 )
 
 // aliases looks up CNAME records.
 type aliases struct {
-	primary   string // the server for updates; "": none
+	primary   string // the server that accepts dynamic updates, if any
 	resolvers []string
 }
 
-// followAliases returns the name at which the CA finds the record of a challenge. If no server responds,
-// that is the given name.
+// followAliases follows CNAMEs from name, and returns the name at which the CA will look for the challenge record. If
+// no server responds, it returns name itself.
 func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
@@ -42,7 +42,8 @@ func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name s
 	at := name
 	for range maxAliases {
 		target := a.targetOf(ctx, at)
-		// A wildcard gives each name without a record the same alias. A new record takes precedence (RFC 4592).
+		// Ignore an alias that comes from a wildcard, which gives every nonexistent name the same target. A newly
+		// created record takes precedence over it (RFC 4592).
 		if _, parent, _ := strings.Cut(at, "."); target == "" || at == name && target == a.targetOf(ctx, "_no-such-name."+parent) {
 			return at, nil
 		}
@@ -62,8 +63,8 @@ func systemResolvers() (all []string) {
 	return all
 }
 
-// targetOf returns the target of an alias, or "". Resolvers are the last choice: they would remember that
-// the name does not exist, and a private CA may use them.
+// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort, because they
+// would cache that the name does not exist, and a private CA may use the same resolvers.
 func (a aliases) targetOf(ctx context.Context, name string) string {
 	var response *dns.Msg
 	if a.primary != "" {
@@ -98,8 +99,8 @@ func (a aliases) serversOf(ctx context.Context, name string) (all []string) {
 	return all[:min(len(all), maxServers)]
 }
 
-// query returns the first response that decides about a name, or nil. Without recursion, only an
-// authoritative one does.
+// query returns the first response that says definitively whether the name exists, or nil. Without recursion, only an
+// authoritative response counts.
 func query(ctx context.Context, servers []string, name string, kind uint16, recursive bool) *dns.Msg {
 	question := new(dns.Msg).SetQuestion(name, kind)
 	question.RecursionDesired = recursive

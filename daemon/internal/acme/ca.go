@@ -23,25 +23,25 @@ import (
 const (
 	requestTimeout = 30 * time.Second
 	maxResponse    = 1 << 20 // bytes
-	maxRequests    = 100     // per order, and perName more for each domain
+	maxRequests    = 100     // per order, plus perName for each domain
 	perName        = 20
-	pollEvery      = 250 * time.Millisecond // unless the CA sends Retry-After; a handshake may wait for the result
-	quickPolls     = 8                      // of one URL; further ones wait for slowPoll in addition
+	pollEvery      = 250 * time.Millisecond // unless the CA sends Retry-After; short, since a handshake may be waiting
+	quickPolls     = 8                      // after this many polls of one URL, each further one also waits slowPoll
 	slowPoll       = 750 * time.Millisecond
 	pollFor        = 2 * time.Minute
-	firstPollFor   = 2 * time.Second // before lbd looks for an error in a challenge that is still pending
-	skewFrom       = 2 * time.Minute // difference of the clocks from which the time of the CA is used
+	firstPollFor   = 2 * time.Second // wait before lbd looks for an error in a challenge that is still pending
+	skewFrom       = 2 * time.Minute // if the clocks differ by at least this, the CA's time is used
 )
 
-// ca has what this process knows about the CA, and counts the requests to it.
+// ca holds what this process knows about the CA, and counts the requests to it.
 type ca struct {
 	o Options
 
 	mu         sync.Mutex // guards the fields below
 	locations  map[string]string
-	difference time.Duration // clock of the CA minus that of this node
-	date       time.Time     // clock of the CA at the last response
-	received   time.Time     // monotonic time of that response
+	difference time.Duration // the CA's clock minus this node's
+	date       time.Time     // the CA's clock at the last response
+	received   time.Time     // when that response arrived, on the monotonic clock
 	counts     map[string]uint64
 }
 
@@ -49,8 +49,8 @@ func (c *ca) init(o Options) {
 	c.o, c.locations, c.counts = o, map[string]string{}, map[string]uint64{}
 }
 
-// skew returns by how much the clock of this node is slow; 0: by less than skewFrom, or the
-// clock was set after the last response of the CA.
+// skew returns how far this node's clock is behind the CA's. It returns 0 if the difference is less than skewFrom, or
+// if the local clock has been set since the CA's last response.
 func (c *ca) skew() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -85,8 +85,8 @@ type meter struct {
 	mu         sync.Mutex // guards the fields below
 	left       int
 	polls      map[string]int // POST requests by URL
-	retryAfter time.Duration  // from the last response that rejected a request
-	status     int            // of the last request; 0: it got no response
+	retryAfter time.Duration  // Retry-After of the last response that rejected a request
+	status     int            // HTTP status of the last request; 0 if it got no response
 }
 
 // errTooManyRequests ends an order that needs more requests than usual.
@@ -115,7 +115,7 @@ func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
 	return out, nil
 }
 
-// readClock sends a request only for the time in its response.
+// readClock sends a request only to learn the CA's time from the response.
 func (c *client) readClock(ctx context.Context) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodHead, c.Directory, nil)
 	if err != nil {
@@ -148,7 +148,7 @@ func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 	if polls > quickPolls {
 		select {
 		case <-time.After(slowPoll):
-		case <-r.Context().Done(): // next returns the error
+		case <-r.Context().Done(): // m.next will return the error
 		}
 	}
 	res, err := m.next.RoundTrip(r)
@@ -172,7 +172,7 @@ func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-// readHeader reads the clock of the CA, and the time after which it accepts requests again.
+// readHeader takes the CA's clock from the Date header, and the requested pause from Retry-After.
 func (m *meter) readHeader(res *http.Response) {
 	if at, err := http.ParseTime(res.Header.Get("Date")); err == nil {
 		m.ca.mu.Lock()
@@ -193,15 +193,15 @@ func (m *meter) readHeader(res *http.Response) {
 	}
 }
 
-// requestedPause returns the time that the CA requested with its last error.
+// requestedPause returns the pause that the CA asked for in its last error response.
 func (m *meter) requestedPause() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.retryAfter
 }
 
-// rejected reports whether the CA rejected the last request for good. Not every such response has a
-// problem document.
+// rejected reports whether the CA rejected the last request permanently. It goes by the HTTP status, because not every
+// such response has a problem document.
 func (m *meter) rejected() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -250,7 +250,7 @@ func (c *ca) login(ctx context.Context, to *client, a *config.ACMESettings, save
 	return out, nil
 }
 
-// forget lets the next login request the account again.
+// forget clears the cached account URLs, so that the next login asks the CA again.
 func (c *ca) forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

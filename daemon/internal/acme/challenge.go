@@ -17,8 +17,8 @@ import (
 type proof struct {
 	authorization acme.Authorization
 	challenge     acme.Challenge
-	record        string // name of the TXT record of DNS-01
-	noRecord      error  // why the challenge is not DNS-01, which had precedence
+	record        string // name of the TXT record, for DNS-01
+	noRecord      error  // why DNS-01 could not be used although it was preferred
 }
 
 // proofError is a failed validation.
@@ -74,8 +74,8 @@ func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
 	return t.awaitValidations(ctx, proofs)
 }
 
-// awaitValidations returns the first error. It records all failed challenges, so that the next attempt
-// changes the type for each of their domains.
+// awaitValidations waits for all validations, and returns the first error. It records every failed challenge, so that
+// the next attempt tries a different type for that domain.
 func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
 	var first error
 	for _, p := range proofs {
@@ -99,10 +99,11 @@ func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
 	return first
 }
 
-// awaitValidation waits for the result of one challenge. rejected means that the CA has tried it without success.
+// awaitValidation waits for the result of one challenge. rejected is true if the CA tried the challenge and it failed.
 //
-// A CA need not make the authorization invalid then; it may only put the reason into the challenge (RFC 8555, section 8.2).
-// If that is "processing", the CA repeats the validation, so we keep waiting. If it is "pending", nothing more will happen.
+// After such a failure the CA need not mark the authorization invalid. It may only put the reason into the challenge
+// (RFC 8555, section 8.2). If the challenge is then "processing", the CA will retry the validation, so we keep waiting.
+// If it is "pending", nothing more will happen.
 func (t *attempt) awaitValidation(ctx context.Context, p proof) (rejected bool, err error) {
 	defer func() { t.client.PollTimeout = pollFor }()
 	z := p.authorization
@@ -125,8 +126,8 @@ func (t *attempt) awaitValidation(ctx context.Context, p proof) (rejected bool, 
 	return false, err
 }
 
-// prepare makes the answer to the first possible challenge of a domain available. A DNS record that lbd
-// cannot create costs no validation, so the next type follows at once.
+// prepare picks the first usable challenge for a domain, and makes its answer available. If lbd cannot create a DNS
+// record, no validation has been used up yet, so it moves on to the next challenge type at once.
 func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, error) {
 	var offered []string
 	for _, c := range z.Challenges {
@@ -151,8 +152,8 @@ func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, err
 	return p, cmp.Or(p.noRecord, fmt.Errorf("no listener can answer the challenges of the CA: %s", strings.Join(offered, ", ")))
 }
 
-// challenges returns the types of challenges that this configuration can answer for a name, the best
-// first. Those that have failed are last: port 80 or 443 may be closed, or the zone may be private.
+// challenges returns the challenge types that this configuration can answer for a name, best first. Types that have
+// failed before come last, because port 80 or 443 may be closed or the zone may be private.
 func (t *attempt) challenges(name string) (kinds []string) {
 	if slices.ContainsFunc(t.config.Listeners, func(l *config.Listener) bool { return l.Protocol == config.ListenHTTP }) {
 		kinds = append(kinds, acme.ChallengeTypeHTTP01)
@@ -164,7 +165,7 @@ func (t *attempt) challenges(name string) (kinds []string) {
 	case t.a.DNS == nil || isAddress(name):
 	case strings.HasPrefix(name, "*."):
 		return []string{acme.ChallengeTypeDNS01}
-	case t.state.OnDemand: // a client has reached this cluster by the name, and waits
+	case t.state.OnDemand: // a client has already reached the cluster by this name, and is waiting
 		kinds = slices.Insert(kinds, min(len(kinds), 1), acme.ChallengeTypeDNS01)
 	default:
 		kinds = slices.Insert(kinds, 0, acme.ChallengeTypeDNS01)

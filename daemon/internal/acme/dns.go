@@ -20,7 +20,7 @@ import (
 
 // Bounds of the changes of DNS records.
 const (
-	updateTimeout  = 10 * time.Second // of one query
+	updateTimeout  = 10 * time.Second // per query
 	programTimeout = 2 * time.Minute
 	recordTTL      = 60 // seconds
 )
@@ -28,7 +28,7 @@ const (
 // txtRecord is the answer to a DNS-01 challenge.
 type txtRecord struct {
 	name, value string
-	created     bool // otherwise one of two ways may have created it
+	created     bool // if false, one of the two update methods may still have created it
 }
 
 // createRecord creates the record of a challenge, and returns its name. The error wraps errRecord.
@@ -59,7 +59,7 @@ func (t *attempt) createRecord(ctx context.Context, c acme.Challenge) (string, e
 	return "", err
 }
 
-// changeRecord creates or removes a record in each configured way.
+// changeRecord creates or removes a record with each configured method: a dynamic update, a program, or both.
 func (t *attempt) changeRecord(ctx context.Context, r txtRecord, add bool) error {
 	name, value := r.name, r.value
 	if u := t.a.DNS.RFC2136; u != nil {
@@ -88,7 +88,7 @@ func runProgram(ctx context.Context, path string, args ...string) (output []byte
 	program := exec.CommandContext(ctx, path, args...)
 	program.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	program.Cancel = func() error { return syscall.Kill(-program.Process.Pid, syscall.SIGKILL) }
-	program.WaitDelay = time.Second // for children that keep the output open
+	program.WaitDelay = time.Second // in case children keep the output pipe open
 	output, err = program.CombinedOutput()
 	if program.Process != nil {
 		_ = program.Cancel() // the group is usually empty
@@ -107,7 +107,7 @@ func (t *attempt) awaitRecords(ctx context.Context) {
 	}
 }
 
-// removeRecords removes the DNS records of challenges, also when lbd stops.
+// removeRecords removes the attempt's DNS challenge records, even if lbd is stopping.
 func (t *attempt) removeRecords(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), updateTimeout)
 	defer cancel()

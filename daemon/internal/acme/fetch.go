@@ -11,32 +11,32 @@ import (
 	"io"
 )
 
-// A node fetches the records of a peer in two steps. It requests the sum of each bucket. Then it sends the
-// hashes of its records in the buckets that differ, and the peer replies with its other records. The peer
-// keeps no state, and a node that was absent for months uses the same steps as for one change.
+// A node fetches a peer's records in two steps. First it requests the checksum of each bucket. Then, for the buckets
+// that differ, it sends the hashes of its own records, and the peer replies with the records that are not among them.
+// The peer keeps no state, and a node that was absent for months uses the same steps as for a single change.
 const (
 	sumsTopic     = "certificates/sums"
 	recordsTopic  = "certificates/records"
-	bucketsAtOnce = 64        // of a request
-	replySize     = 512 << 10 // bytes of records after which a reply takes no further bucket
+	bucketsAtOnce = 64        // most buckets per request
+	replySize     = 512 << 10 // once a reply has this many bytes of records, no more buckets are added
 	maxMessage    = 32 << 20  // bytes after decompression
 )
 
-// heldBucket has the hashes of the records that the caller has in a bucket.
+// heldBucket lists the hashes of the records that the caller already has in one bucket.
 type heldBucket struct {
 	Index  int      `json:"index"`
 	Hashes []uint64 `json:"hashes"`
 }
 
-// recordsReply has the other records of the first buckets of a request. It never splits a bucket, because an order
-// without its certificate would be due.
+// recordsReply carries the records that the caller lacks, for the first Buckets buckets of a request. It never splits a
+// bucket, because an order that arrived without its certificate would look due.
 type recordsReply struct {
 	Buckets int      `json:"buckets"`
 	Records []Record `json:"records"`
 }
 
-// fetch stores the records of a peer that are newer than those of this node. It returns the digest of the records
-// of the peer. The published one may be that of an earlier process, whose disk is lost.
+// fetch stores those of a peer's records that are newer than this node's. It returns the current digest of the peer's
+// records, because the published digest may come from an earlier process whose disk has been lost.
 func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err error) {
 	text, err := r.cluster.Call(ctx, peer, sumsTopic, nil)
 	if err != nil {
@@ -63,7 +63,7 @@ func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err e
 	return digest, nil
 }
 
-// fetchBuckets makes one call, and returns how many of the buckets the reply has.
+// fetchBuckets makes one call, and returns how many of the buckets the reply covered.
 func (r *replicas) fetchBuckets(ctx context.Context, peer string, indexes []int) (int, error) {
 	secrets := r.cluster.CertificateSecrets()
 	text, err := r.cluster.Call(ctx, peer, recordsTopic, pack(r.storage.held(indexes), firstOf(secrets)))
@@ -127,7 +127,7 @@ func (s *Storage) held(indexes []int) (all []heldBucket) {
 	return all
 }
 
-// beside returns the records of a bucket that a peer did not list.
+// beside returns this node's records in a bucket whose hashes the peer did not list.
 func (s *Storage) beside(b heldBucket) (all []Record) {
 	held := make(map[uint64]bool, len(b.Hashes))
 	for _, hash := range b.Hashes {
@@ -143,7 +143,7 @@ func (s *Storage) beside(b heldBucket) (all []Record) {
 	return all
 }
 
-// pack encodes, compresses and encrypts a message. Its certificates have the same chain.
+// pack encodes, compresses and encrypts a message. Compression pays off because the certificates share the same chain.
 func pack(message any, secret []byte) []byte {
 	var b bytes.Buffer
 	w, err := flate.NewWriter(&b, flate.BestSpeed)

@@ -7,16 +7,16 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// former returns the valid certificates that have one of the domains, and that the configuration
-// does not list any more. A certificate with one more name is a new one, and its order may fail
-// for a long time because of that name.
+// former returns the unexpired certificates that cover one of the domains but are no longer listed in the
+// configuration. They serve until their replacement is issued. For example, adding a name to a certificate makes it a
+// new certificate, and its order may keep failing because of that one name.
 func (m *Manager) former(c *config.Config, domains []string) []certificate {
 	if len(domains) == 0 {
 		return nil
 	}
 	listed, now := m.list(c).byID, m.now()
 	unlisted := m.storage.where(func(e *entry) bool { return e.certificate != nil && listed[idIn(e.Name)] == nil })
-	var ours, others []certificate // by their CA
+	var ours, others []certificate // from the configured CA, and from other CAs
 	for _, e := range unlisted {
 		switch f := *e.certificate; {
 		case now.After(f.NotAfter) || !overlap(f.Names, domains):
@@ -27,7 +27,7 @@ func (m *Manager) former(c *config.Config, domains []string) []certificate {
 		}
 	}
 	if ours == nil {
-		return others // last, because clients may not trust them, such as those of staging
+		return others // only as a last resort, since clients may not trust them (staging, for example)
 	}
 	return ours
 }
@@ -39,7 +39,7 @@ func overlap(a, b []string) bool {
 	})
 }
 
-// covers reports whether a name is equal to a domain, or its wildcard.
+// covers reports whether name equals domain, or is a wildcard that matches it.
 func covers(name, domain string) bool {
 	_, parent, _ := strings.Cut(domain, ".")
 	suffix, wild := strings.CutPrefix(name, "*.")

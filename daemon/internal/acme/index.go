@@ -13,16 +13,16 @@ import (
 	"strings"
 )
 
-// buckets is the number of groups in which nodes compare their records. The order and the certificate of an ID are
-// in the same one, and 100 000 certificates make about 400 KB for each.
+// buckets is the number of groups into which nodes divide their records in order to compare them. The order and the
+// certificate with the same ID share a bucket. With 100 000 certificates, each bucket holds about 400 KB.
 const buckets = 1024
 
 // entry is a record with its decoded body.
 type entry struct {
 	Record
-	hash        uint64       // of name, rank and body
-	certificate *certificate // nil: the record is none, or invalid
-	order       *order       // likewise
+	hash        uint64       // covers the name, rank and body
+	certificate *certificate // nil unless the record is a valid certificate
+	order       *order       // nil unless the record is a valid order
 }
 
 func newEntry(r Record) *entry {
@@ -53,20 +53,20 @@ func (e *entry) isActive() bool {
 	return e != nil && e.order != nil && (e.order.Busy || len(e.order.Challenges) > 0)
 }
 
-// index has the records in memory, and follows their changes, so that the work for a change is independent
-// of the number of records. The zero value is empty.
+// index holds the records in memory. It updates its summaries incrementally, so the cost of a change does not depend on
+// the number of records. The zero value is empty.
 type index struct {
-	buckets [buckets]map[string]*entry // by name
-	sums    [buckets]uint64            // of the hashes in each bucket
+	buckets [buckets]map[string]*entry // each maps a record's name to its entry
+	sums    [buckets]uint64            // the sum of the hashes in each bucket
 	active  map[string]*entry          // orders in progress, by name
-	changed map[string]bool            // IDs, since takeChanged
+	changed map[string]bool            // the IDs that have changed since takeChanged
 	versions
 }
 
-// versions count the changes of records that matter to a result.
+// versions count the record changes that invalidate a cached result.
 type versions struct {
-	list  uint64 // of the set of certificates on demand
-	files uint64 // of all that Manager.Files reads
+	list  uint64 // changes to the set of on-demand certificates
+	files uint64 // changes to anything that Manager.Files reads
 }
 
 func idIn(record string) string { return record[strings.IndexByte(record, '/')+1:] }
@@ -80,7 +80,7 @@ func bucketOf(record string) int {
 // get returns nil if there is no such record.
 func (x *index) get(name string) *entry { return x.buckets[bucketOf(name)][name] }
 
-// set replaces a record; nil removes it.
+// set replaces a record, or removes it if e is nil.
 func (x *index) set(name string, e *entry) {
 	if x.active == nil {
 		x.active = map[string]*entry{}
@@ -114,7 +114,7 @@ func (x *index) set(name string, e *entry) {
 	}
 }
 
-// all permits the removal of records meanwhile.
+// all yields every entry. The caller may remove records while iterating.
 func (x *index) all() iter.Seq[*entry] {
 	return func(yield func(*entry) bool) {
 		for _, bucket := range &x.buckets {
@@ -127,7 +127,7 @@ func (x *index) all() iter.Seq[*entry] {
 	}
 }
 
-// clone returns an order that the caller may change.
+// clone returns a deep copy, which the caller may change.
 func (o *order) clone() order {
 	c := *o
 	c.Unable, c.Challenges, c.Rejected = slices.Clone(o.Unable), maps.Clone(o.Challenges), maps.Clone(o.Rejected)

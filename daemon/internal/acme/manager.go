@@ -30,72 +30,73 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Options are the parts of a Manager.
+// Options configures a Manager.
 type Options struct {
 	Node    string // name of this node
-	Dir     string // keeps the records
+	Dir     string // directory in which the records are saved
 	Cluster Cluster
 	// Read returns the content of a file that the configuration names.
 	Read func(name string) ([]byte, error)
-	// Programs is the directory of the programs that the configuration names.
+	// Programs is the directory that contains the programs named in the configuration.
 	Programs string
-	// Resolvers are the DNS servers (host:port) for aliases of challenges; nil: those of /etc/resolv.conf.
+	// Resolvers are the DNS servers (host:port) used to follow CNAMEs of challenge records. The default is those in
+	// /etc/resolv.conf.
 	Resolvers []string
-	// Requests returns the domains without a certificate that clients have requested since the last
-	// call; nil: there are none.
+	// Requests returns the domains without a certificate that clients have asked for since the last call. It may be
+	// nil.
 	Requests func() []stats.CertificateRequest
-	// Requested receives a token when Requests has new domains.
+	// Requested signals that Requests has new domains.
 	Requested <-chan struct{}
 	Note      func(lb.Event)
 	Log       *slog.Logger
 	Version   string
-	Now       func() time.Time // nil: time.Now
+	Now       func() time.Time // defaults to time.Now
 }
 
 // Parameters of the loop.
 const (
 	tick          = time.Second
 	ordersAtOnce  = 4
-	announceAgain = 30 * time.Second // after files that the node did not apply
-	considerAgain = time.Minute      // longest time between two looks at all certificates
+	announceAgain = 30 * time.Second // retry delay if the node has not applied announced files
+	considerAgain = time.Minute      // longest time between two scans of all certificates
 )
 
-// Manager obtains the certificates of a node, or its part of those of a cluster.
+// Manager obtains a node's certificates. In a cluster it orders this node's share of them.
 type Manager struct {
 	o        Options
 	storage  *Storage
-	replicas *replicas // nil: standalone node
+	replicas *replicas // nil on a standalone node
 	wake     chan struct{}
 	changed  chan struct{}
 	orders   sync.WaitGroup
 	ca       ca
 
-	// Run only uses these fields.
-	considered considered              // by the last look at all certificates
-	lookedAt   time.Time               // time of that look
-	soon       map[string]time.Time    // when certificates are due before the next one, by ID
-	requests   fairshare.Queue[string] // domains whose admission did not begin yet
-	dueSince   map[string]time.Time    // of work that another node owns, by record
+	// Only Run uses these fields.
+	considered considered              // the inputs to the last full scan
+	lookedAt   time.Time               // when that scan ran
+	soon       map[string]time.Time    // due times that fall before the next full scan, by ID
+	requests   fairshare.Queue[string] // requested domains that are waiting for admission
+	dueSince   map[string]time.Time    // since when work owned by another node has been due, by record name
 
 	mu        sync.Mutex // guards the fields below
 	config    *config.Config
-	answers   string            // digest of the answers to challenges that the workers give
+	answers   string            // digest of the challenge answers that the workers give
 	applied   map[string][]byte // the files that the workers have
-	appliedAs *filesOf          // known to be equal to applied, or nil
+	appliedAs *filesOf          // a result known to equal applied, or nil
 	temporary map[string][]byte // self-signed certificates by file name
 	ordering  map[string]bool   // orders in progress, by ID
-	announced *filesOf          // that Changed reported last
-	announce  time.Time         // time after which the same files are reported again
-	failure   string            // last error of the records
+	announced *filesOf          // the files that Changed last signalled
+	announce  time.Time         // when to signal the same files again
+	failure   string            // the last error from exchange, so that it is logged only once
 	files     *filesOf
 	listed    wantedOf
 	asking    int                  // admissions in progress
-	unsaved   map[string]time.Time // when to try again work whose result could not be saved, by ID
+	unsaved   map[string]time.Time // when to retry work whose result could not be saved, by ID
 
-	admitting sync.Mutex // orders the admissions, so that each counts those before it
+	admitting sync.Mutex // serialises admissions, so that each counts the earlier ones against the limits
 }
 
-// New opens the records. Run does the rest.
+// New opens the saved records. Run does the rest.
 func New(o Options) *Manager {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -120,11 +121,11 @@ func New(o Options) *Manager {
 	return m
 }
 
-// Storage returns the records of this node.
+// Store returns this node's records.
 func (m *Manager) Store() *Storage { return m.storage }
 
-// Restore adds the records of a backup, or with check only validates them. It waits until the other
-// nodes have them, because these would order the certificates of the restored document again.
+// Restore adds the records from a backup. If check is set, it only validates them. It waits until the other nodes have
+// the records too, because they would otherwise order the restored configuration's certificates again.
 func (m *Manager) Restore(ctx context.Context, records []Record, check bool) error {
 	if err := m.storage.Restore(records, check); err != nil || check || m.replicas == nil || len(records) == 0 {
 		return err
@@ -136,15 +137,15 @@ func (m *Manager) Restore(ctx context.Context, records []Record, check bool) err
 	return nil
 }
 
-// Files returns the certificates of a configuration, and the answers to challenges, by their names
-// among the files of the configuration. For a listed certificate that is not issued yet it returns
-// a self-signed one, and the former certificates of its domains. Do not modify the contents.
+// Files returns a configuration's certificates and the answers to challenges, keyed by the file names under which they
+// appear in the configuration. For a listed certificate that has not been issued yet, it returns a self-signed one,
+// plus any former certificates for its domains. Do not modify the contents.
 func (m *Manager) Files(c *config.Config) map[string][]byte {
 	return maps.Clone(m.currentFiles(c).contents)
 }
 
-// currentFiles returns the files of a configuration. It reads the records again only after they have changed,
-// because Run needs the result every second.
+// currentFiles does the work of Files. It caches the result until the records change, because Run needs it every
+// second.
 func (m *Manager) currentFiles(c *config.Config) *filesOf {
 	version := m.storage.versions().files
 	m.mu.Lock()
@@ -154,7 +155,7 @@ func (m *Manager) currentFiles(c *config.Config) *filesOf {
 		return last
 	}
 	all := make(map[string][]byte, len(m.wanted(c)))
-	var waiting []string // domains
+	var waiting []string // domains whose certificate is not issued yet
 	for _, w := range m.wanted(c) {
 		var issued certificate
 		switch {
@@ -177,7 +178,7 @@ func (m *Manager) currentFiles(c *config.Config) *filesOf {
 	return m.files
 }
 
-// filesOf has the result of currentFiles for a version of the records.
+// filesOf is the cached result of currentFiles for one configuration and one version of the records.
 type filesOf struct {
 	config   *config.Config
 	version  uint64
@@ -224,7 +225,7 @@ func (m *Manager) temporaryPair(name string, domains []string) []byte {
 	return m.temporary[name]
 }
 
-// Applied reports that the workers serve a configuration with these files.
+// Applied tells the Manager which configuration and files the workers now serve.
 func (m *Manager) Applied(c *config.Config, files map[string][]byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -241,17 +242,17 @@ func ours(files map[string][]byte) map[string][]byte {
 	return own
 }
 
-// Changed receives a token when Files returns other contents than the workers have.
+// Changed signals that Files would return something other than what the workers have.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
-// Wake lets Run look for changed records of other nodes. It never blocks.
+// Wake makes Run check for changed records on other nodes. It never blocks.
 func (m *Manager) Wake() { notify(m.wake) }
 
 // Run obtains certificates until ctx ends.
 func (m *Manager) Run(ctx context.Context) error {
 	defer m.orders.Wait()
 	next := pace.After(tick)
-	notify(m.wake) // the orders of other nodes wait for the state of this one
+	notify(m.wake) // publish at once, since other nodes' orders wait for this node's state
 	for {
 		select {
 		case <-ctx.Done():
@@ -274,13 +275,13 @@ func (m *Manager) Run(ctx context.Context) error {
 		}
 		m.ensureAccount(&c.ACME)
 		m.announceFiles(c)
-		if m.storage.read(accountKind+accountID(&c.ACME), new(account)) > 0 { // else another node creates its key
+		if m.storage.read(accountKind+accountID(&c.ACME), new(account)) > 0 { // otherwise another node is still creating the account key
 			m.considerAll(ctx, c)
 		}
 	}
 }
 
-// exchange keeps the records on the disk and those of the other nodes up to date.
+// exchange fetches newer records from other nodes, saves them to disk, and publishes this node's state.
 func (m *Manager) exchange(ctx context.Context, c *config.Config) {
 	var err error
 	if m.replicas != nil {
@@ -321,7 +322,8 @@ func (m *Manager) publish() error {
 	return stateTopic.Publish(m.o.Cluster, state)
 }
 
-// isPassive returns nodeState.Passive for a configuration. A node that has none yet may serve in a moment.
+// isPassive returns the value for nodeState.Passive. A node without a configuration is not passive, because it may
+// start serving in a moment.
 func isPassive(c *config.Config) bool { return c != nil && len(c.Listeners) == 0 }
 
 // announceFiles notifies the node if the workers lack current files.
@@ -339,8 +341,8 @@ func (m *Manager) announceFiles(c *config.Config) {
 	}
 }
 
-// considerAll starts the work that is due. It looks at all certificates once a minute, and in between only at
-// those that have changed or are due.
+// considerAll starts the work that is due. It scans all certificates once a minute. In between it looks only at those
+// that have changed or become due.
 func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 	changed := m.storage.takeChanged()
 	listed, now := m.list(c), m.now() // after takeChanged, so that the next call sees a concurrent admission
@@ -349,7 +351,7 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 		state.members = strings.Join(m.replicas.members, " ")
 	}
 	if state.members != m.considered.members {
-		clear(m.dueSince) // new owners get their time
+		clear(m.dueSince) // give the new owners their full time before taking over
 	}
 	if since := now.Sub(m.lookedAt); state != m.considered || since < 0 || since >= considerAgain {
 		m.considered, m.lookedAt, m.soon = state, now, map[string]time.Time{}
@@ -366,14 +368,14 @@ func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 		case w == nil:
 			delete(m.soon, id)
 		case m.isBusy():
-			return // the end of some work wakes Run
+			return // Run is woken when some work finishes
 		case !at.After(now):
 			m.plan(ctx, c, *w)
 		}
 	}
 }
 
-// considered is the state of which the certificates that are due depend, beside the time and the records.
+// considered holds the inputs that determine which certificates are due, apart from the time and the records.
 type considered struct {
 	config  *config.Config
 	members string // live nodes
@@ -393,8 +395,8 @@ func (m *Manager) isBusy() bool {
 	return len(m.ordering) >= ordersAtOnce
 }
 
-// consider starts the work for a certificate that is due, if it is this node's turn. It returns when
-// to look again, unless a record or the members change before.
+// consider starts the work for a certificate if it is due and it is this node's turn. It returns when to look again,
+// assuming that the records and the members stay the same.
 func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time.Time {
 	now := m.now()
 	later := now.Add(considerAgain)
@@ -423,8 +425,8 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 	return later
 }
 
-// start runs the work for a certificate, unless some is in progress. If too much is in progress,
-// the next tick tries again.
+// start runs work for a certificate in the background, unless work for it is already in progress. If ordersAtOnce are
+// running, it does nothing, and the next tick tries again.
 func (m *Manager) start(id string, work func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -449,7 +451,7 @@ func (m *Manager) noteUnsaved(id string) {
 	m.unsaved[id] = m.now().Add(pause(1))
 }
 
-// waitsForDisk reports whether the delay of noteUnsaved lasts.
+// waitsForDisk reports whether the delay set by noteUnsaved is still running.
 func (m *Manager) waitsForDisk(id string, now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -470,19 +472,19 @@ func (m *Manager) needs(id string, o *order, directory string, now time.Time) bo
 	return o.Requested || m.storage.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
 }
 
-// inherited is how many nodes in a row may continue an order at once after the death of its node,
-// because the order itself might have caused it.
+// inherited is how many nodes in a row may immediately continue an order whose node has died. It is limited because the
+// order itself might have caused the crash.
 const inherited = 2
 
-// inherits reports whether the node died that was working on an order.
+// inherits reports whether this node may continue an order at once, because the node working on it has died.
 func (m *Manager) inherits(o *order) bool {
 	return m.replicas != nil && o.Busy && o.Failures <= inherited && !slices.Contains(m.replicas.members, o.Node)
 }
 
-// now returns the time. If the clock of this node differs from that of the CA, it is the latter.
+// now returns the current time, using the CA's clock if this node's clock differs from it.
 func (m *Manager) now() time.Time { return m.o.Now().Add(m.ca.skew()) }
 
-// The kinds of records, which their names begin with.
+// A record's name begins with one of these kinds.
 const (
 	accountKind     = "account/"
 	orderKind       = "order/"
@@ -490,7 +492,7 @@ const (
 	idLength        = 32
 )
 
-// idOf returns the ID of the records of a certificate, by the name of its file.
+// idOf returns the ID of a certificate's records, given its file name.
 func idOf(name string) string { return hexDigest([]byte(name))[:idLength] }
 
 func hexDigest(text []byte) string {
@@ -501,7 +503,7 @@ func hexDigest(text []byte) string {
 func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
-	default: // a token is already there
+	default: // a signal is already pending
 	}
 }
 

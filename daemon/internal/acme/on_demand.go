@@ -15,19 +15,19 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
-// Bounds of certificates on demand.
+// These limits apply to on-demand certificates.
 const (
 	asksAtOnce      = 8
 	askTimeout      = 5 * time.Second
-	maxAdmissions   = 1000    // domains that wait for an admission
+	maxAdmissions   = 1000    // domains that can queue for admission
 	maxOnDemand     = 100_000 // certificates
-	attemptsAtFirst = 3       // without a valid certificate; then lbd waits for the next client
+	attemptsAtFirst = 3       // failed attempts without a valid certificate before lbd waits for the next client
 )
 
-// wanted is a certificate that a configuration lists, or one on demand.
+// wanted is a certificate that is either listed in the configuration or requested on demand.
 type wanted struct {
-	name     string // among the files of the configuration
-	id       string // of its records
+	name     string // its file name in the configuration
+	id       string // the ID of its records
 	domains  []string
 	onDemand bool
 }
@@ -37,7 +37,7 @@ func newWanted(f config.CertificateFiles) wanted {
 	return wanted{name: name, id: idOf(name), domains: f.ACME}
 }
 
-// wantedOf has the certificates of a configuration for a version of the records.
+// wantedOf caches the wanted certificates for one configuration and one version of the records.
 type wantedOf struct {
 	config  *config.Config
 	version uint64
@@ -45,7 +45,7 @@ type wantedOf struct {
 	byID    map[string]*wanted
 }
 
-// wanted returns the certificates of a configuration: the listed ones, and then those on demand.
+// wanted returns a configuration's certificates, first the listed ones and then the on-demand ones.
 func (m *Manager) wanted(c *config.Config) []wanted { return m.list(c).all }
 
 func (m *Manager) list(c *config.Config) wantedOf {
@@ -81,7 +81,7 @@ func (m *Manager) list(c *config.Config) wantedOf {
 	return l
 }
 
-// onDemand returns the orders of certificates on demand. Do not modify them.
+// onDemand returns the orders for on-demand certificates. Do not modify them.
 func (m *Manager) onDemand() (all []*order) {
 	for _, e := range m.storage.where((*entry).isOnDemand) {
 		all = append(all, e.order)
@@ -89,8 +89,7 @@ func (m *Manager) onDemand() (all []*order) {
 	return all
 }
 
-// admitRequests begins the admission of domains that clients have requested. The clients take
-// turns.
+// admitRequests starts admitting the domains that clients have requested, with fair queueing between clients.
 func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 	if m.o.Requests == nil {
 		return
@@ -116,8 +115,8 @@ func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 	}
 }
 
-// admit creates the record of an order if the domain may have a certificate. The owner of the record
-// orders it.
+// admit creates an order record if the domain is allowed a certificate. The node that owns the record then places the
+// order.
 func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, network netip.Addr) {
 	w := newWanted(config.CertificateFiles{ACME: []string{domain}})
 	var o order
@@ -126,7 +125,7 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	}
 	err := permits(ctx, c.ACME.OnDemand, domain)
 	if errors.Is(err, errNotPermitted) {
-		return // clients can request any name, so this is no event
+		return // no event, because clients can request any name
 	}
 	m.admitting.Lock()
 	defer m.admitting.Unlock()
@@ -142,8 +141,8 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	}
 }
 
-// room returns an error if there are too many certificates on demand, or too many new ones, in all
-// or for a client network.
+// room returns an error if another on-demand certificate would exceed the total limit or the hourly limit, or the
+// client network's share of either.
 func room(all []*order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
 	if len(all) >= most {
 		return fmt.Errorf("there are %d certificates on demand already; list wildcards for domains of your own", len(all))
@@ -161,8 +160,9 @@ func room(all []*order, most int, d *config.ACMEOnDemand, network netip.Addr, no
 	return nil
 }
 
-// hasItsShare reports whether a network has as many orders as the limit has left. A CA cannot take an
-// order back, so a network gets only half of what the others leave.
+// hasItsShare reports whether a client network already has as many orders as remain under the limit. An order cannot be
+// taken back from the CA, so each network gets only half of what the others leave. For example, with a limit of 100 and
+// no other clients, a network gets 50.
 func hasItsShare(all []*order, network netip.Addr, limit int) bool {
 	own := 0
 	for _, o := range all {
@@ -173,14 +173,14 @@ func hasItsShare(all []*order, network netip.Addr, limit int) bool {
 	return network.IsValid() && own >= limit-len(all)
 }
 
-// errNotPermitted is the result for a domain that may have no certificate on demand.
+// errNotPermitted means that a domain is not allowed an on-demand certificate.
 var errNotPermitted = errors.New("acme.on_demand does not permit the domain any more")
 
-// asker sends the requests to acme.on_demand.ask. A redirect is no permission.
+// asker sends the requests to acme.on_demand.ask. It follows no redirects, so a redirect does not grant permission.
 var asker = &http.Client{Timeout: askTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 
-// permits returns nil if a domain may have a certificate on demand. The text of other errors than
-// errNotPermitted begins with the name of the setting.
+// permits returns nil if a domain is allowed an on-demand certificate. Any error other than errNotPermitted begins with
+// the name of the setting, which advise relies on.
 func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
 	if d.Lists(domain) {
 		return nil
@@ -201,7 +201,7 @@ func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
 	}
 	response, err := asker.Do(request)
 	if err != nil {
-		return fmt.Errorf("acme.on_demand.ask: %v", err) // without the type, which means an unreachable CA
+		return fmt.Errorf("acme.on_demand.ask: %v", err) // not wrapped, or advise would take the url.Error for an unreachable CA
 	}
 	response.Body.Close()
 	switch status := response.StatusCode; {

@@ -26,14 +26,15 @@ type certificate struct {
 	Account   string    `json:"account"` // thumbprint
 	NotAfter  time.Time `json:"not_after"`
 	Renew     time.Time `json:"renew"`
-	// The CA suggested the time of the renewal (RFC 9773), and is asked again at Check. A zero Check:
-	// it makes no suggestions.
+	// Check is when to ask the CA again for its suggested renewal time (RFC 9773). It is zero if the CA makes no
+	// suggestions.
 	Check       time.Time `json:"check,omitzero"`
 	Explanation string    `json:"explanation,omitempty"` // URL
 	Window      window    `json:"window,omitzero"`
 }
 
-// pemText is a string in JSON. In memory the records and the files of the workers share it.
+// pemText is PEM data that is encoded as a plain string in JSON. In memory, the records and the workers' files share
+// the same bytes.
 type pemText []byte
 
 func (p pemText) MarshalText() ([]byte, error) { return p, nil }
@@ -43,47 +44,46 @@ func (p *pemText) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// window is the time in which the CA suggests to renew a certificate.
+// window is the period in which the CA suggests renewing a certificate.
 type window struct {
 	Start time.Time `json:"start"`
 	End   time.Time `json:"end"`
 }
 
-// order is the record of an order in progress, and of the errors since the last certificate.
-// Another node can continue the order.
+// order is the record of an order in progress, and of the failures since the last certificate was issued. It holds
+// enough for another node to continue the order.
 type order struct {
 	Names     []string  `json:"names"`
 	Directory string    `json:"directory"`
 	Account   string    `json:"account,omitempty"` // thumbprint
-	URL       string    `json:"url,omitempty"`     // "": there is none
+	URL       string    `json:"url,omitempty"`     // the order's URL at the CA; empty if there is none
 	Tries     int       `json:"tries,omitempty"`   // failed attempts with this URL
-	Key       string    `json:"key,omitempty"`     // of the certificate, PEM
-	Failures  int       `json:"failures"`          // in a row
+	Key       string    `json:"key,omitempty"`     // the certificate's private key, in PEM
+	Failures  int       `json:"failures"`          // consecutive failed attempts
 	Next      time.Time `json:"next,omitzero"`     // time of the next attempt
 	Error     string    `json:"error,omitempty"`
 	Advice    string    `json:"advice,omitempty"`
 	Node      string    `json:"node"`
-	// Rejected has the types of the challenges that have failed, by domain; the latest is last.
+	// Rejected maps each domain to the challenge types that have failed for it, the latest one last.
 	Rejected map[string][]string `json:"rejected,omitempty"`
-	// Unable lists the nodes whose attempts failed without a decision of the CA. Others try first.
+	// Unable lists the nodes whose attempts failed without a verdict from the CA. Other nodes try before them.
 	Unable []string `json:"unable,omitempty"`
-	// Challenges has the key authorizations of TLS-ALPN-01 challenges, which all nodes answer.
+	// Challenges holds the key authorizations for TLS-ALPN-01 challenges, so that all nodes can answer them.
 	Challenges map[string]string `json:"challenges,omitempty"`
 	Busy       bool              `json:"busy,omitempty"`      // Node is making an attempt, unless it crashed
 	Requested  bool              `json:"requested,omitempty"` // an operator wants a new certificate now
-	// OnDemand: no listener lists the domain, but a client requested it, and it was permitted at
-	// Admitted.
+	// OnDemand is set if no listener lists the domain, but a client requested it. Admitted is when it was permitted.
 	OnDemand  bool       `json:"on_demand,omitempty"`
 	Admitted  time.Time  `json:"admitted,omitzero"`
-	Requester netip.Addr `json:"requester,omitzero"` // network of that client
+	Requester netip.Addr `json:"requester,omitzero"` // that client's network
 }
 
 const (
 	orderTimeout = 10 * time.Minute
-	maxTries     = 3 // of one order, which the CA may never complete
+	maxTries     = 3 // attempts with the same order, since the CA may never complete it
 	keepOrder    = 30 * 24 * time.Hour
 	keepExpired  = 7 * 24 * time.Hour
-	spreadFor    = 15 * time.Second // how long an order waits for other nodes to answer challenges
+	spreadFor    = 15 * time.Second // how long an order waits until the other nodes can answer its challenges
 )
 
 // attempt is one attempt to get a certificate.
@@ -95,8 +95,8 @@ type attempt struct {
 	state   order
 	client  *client
 	account acme.Account
-	records []txtRecord // of DNS-01 challenges, to remove
-	noDNS   error       // the update server is unreachable, so further domains do not wait for it
+	records []txtRecord // DNS-01 records to remove afterwards
+	noDNS   error       // set if the update server is unreachable, so that other domains skip it
 }
 
 // order makes one attempt to get a certificate, and records the result.
@@ -110,8 +110,8 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		t.state.Unable = nil
 	}
 	before, nodes := t.state.clone(), m.challenged()
-	// The next attempt is planned before the first request, so that a crash repeats no request at
-	// once.
+	// Save the time of the next attempt before sending the first request, so that a restart after a crash does not
+	// repeat the requests at once.
 	t.state.Names, t.state.Node, t.state.Directory = names, m.o.Node, c.ACME.URL()
 	t.state.Failures++
 	t.state.Busy = true
@@ -133,14 +133,15 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		return
 	case errors.Is(err, errNotDue):
 		t.state = before
-	case ctx.Err() != nil, errors.Is(err, errOtherAccount): // the next attempt, process or node continues at once
+	case ctx.Err() != nil, errors.Is(err, errOtherAccount): // not a failure; the next attempt, process or node continues at once
 		t.state.Failures, t.state.Next = before.Failures, m.now().UTC()
 	case t.state.Failures == 1 && errors.As(err, new(*proofError)) && !containsAll(nodes, m.challenged()):
-		// A node has joined meanwhile, and may have got the challenge before its answer. This costs one validation.
+		// A node has joined in the meantime, and may have received the challenge before it had the answer. Retry at
+		// once, at the cost of one validation.
 		t.state.URL, t.state.Rejected, t.state.Next = "", before.Rejected, m.now().UTC()
 	default:
 		wait := t.fail(err)
-		defer m.failed(names, err, t.state.Advice, wait) // after the save, which would undo a reaction to the event
+		defer m.failed(names, err, t.state.Advice, wait) // after the save, which would otherwise overwrite a reaction to the event
 	}
 	if err := t.save(); err != nil {
 		m.o.Log.Error("save the state of an order", "err", err)
@@ -148,7 +149,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 }
 
 func (t *attempt) save() error {
-	// The record marks a certificate as one on demand, so it must not expire first.
+	// The order record is what marks a certificate as on-demand, so it must not expire before the certificate.
 	expires := t.m.now().Add(keepOrder)
 	var issued certificate
 	if t.m.storage.read(certificateKind+t.id, &issued); issued.NotAfter.After(expires) {
@@ -195,13 +196,14 @@ func (m *Manager) failed(names []string, err error, advice string, wait time.Dur
 	m.o.Note(lb.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
 }
 
-// errNotDue ends a renewal that a wrong clock has begun.
+// errNotDue ends a renewal that was started only because this node's clock is wrong.
 var errNotDue = errors.New("the renewal is not due")
 
-// errOtherAccount ends an attempt with a key that an older one has replaced. The workers answer only for that.
+// errOtherAccount ends an attempt whose account key has been replaced by an older key from another node. The workers
+// answer challenges only for that key.
 var errOtherAccount = errors.New("another node has created the account")
 
-// challenged returns the nodes that may get challenges of the CA; nil for a standalone one.
+// challenged returns the nodes that may receive the CA's challenges, or nil on a standalone node.
 func (m *Manager) challenged() []string {
 	if m.replicas == nil {
 		return nil
@@ -224,7 +226,7 @@ func (t *attempt) run(ctx context.Context) error {
 	if t.client, err = t.m.ca.client(t.a, len(t.state.Names)); err != nil {
 		return err
 	}
-	if !t.state.Requested && t.m.isIssued(t.id) { // the clock of this node decided about the renewal
+	if !t.state.Requested && t.m.isIssued(t.id) { // this node's clock triggered the renewal, so check it against the CA's
 		t.client.readClock(ctx)
 		if !t.m.needs(t.id, &t.state, t.a.URL(), t.m.now()) {
 			return errNotDue
@@ -268,7 +270,7 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 	o, err := t.client.NewOrder(ctx, t.account, request)
 	var problem acme.Problem
 	if request.Replaces != "" && errors.As(err, &problem) && problem.Type != acme.ProblemTypeRateLimited {
-		request.Replaces = "" // such as a certificate that another order has replaced
+		request.Replaces = "" // retry without it, since another order may have replaced that certificate
 		o, err = t.client.NewOrder(ctx, t.account, request)
 	}
 	if err != nil {
@@ -278,7 +280,8 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 	return o, t.save()
 }
 
-// profile returns the profile of a certificate. Let's Encrypt issues for IP addresses with only one.
+// profile returns the ACME profile for a certificate. Let's Encrypt issues certificates for IP addresses only with the
+// "shortlived" profile.
 func profile(a *config.ACMESettings, names []string) string {
 	if a.Profile == "" && strings.HasSuffix(a.URL(), ".api.letsencrypt.org/directory") && slices.ContainsFunc(names, isAddress) {
 		return "shortlived"
@@ -291,11 +294,11 @@ func isAddress(name string) bool {
 	return err == nil
 }
 
-// awaitAnswers returns when the workers of all nodes can answer challenges, and the nodes have the
-// record of the order, so that another one can continue it. It returns after spreadFor in any case.
+// awaitAnswers waits until the workers on all nodes can answer the challenges, and all nodes have the order's record so
+// that any of them could continue it. It gives up after spreadFor.
 func (m *Manager) awaitAnswers(ctx context.Context) { m.await(ctx, m.answered) }
 
-// await returns when an exchange has met a condition, or after spreadFor.
+// await triggers an exchange, and waits until met returns true or spreadFor has passed.
 func (m *Manager) await(ctx context.Context, met func() bool) {
 	ctx, cancel := context.WithTimeout(ctx, spreadFor)
 	defer cancel()
@@ -371,7 +374,7 @@ func (m *Manager) isValid(id string) bool {
 	return m.storage.read(certificateKind+id, &issued) > 0 && m.now().Before(issued.NotAfter)
 }
 
-// check returns the certificate of a chain if it fits the key and the domains.
+// check returns a chain's leaf certificate if it matches the order's key and domains and is currently valid.
 func (t *attempt) check(chain []byte) (*x509.Certificate, error) {
 	pair, err := tls.X509KeyPair(chain, []byte(t.state.Key))
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 // temporaryLife is the lifetime of a self-signed certificate.
 const temporaryLife = 365 * 24 * time.Hour
 
-// selfSigned returns a certificate with its key, for clients until the CA has issued one.
+// selfSigned returns a self-signed certificate and its key, to serve until the CA has issued a real one.
 func selfSigned(names []string, now time.Time) []byte {
 	key := newKey()
 	serial := make([]byte, 16)

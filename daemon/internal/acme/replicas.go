@@ -14,39 +14,40 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// Cluster is the part of a cluster that the records need.
+// Cluster is the part of the cluster that replicating the records needs.
 type Cluster interface {
 	gossip.Transport
 	Peers() []api.Peer            // this node included
-	Synced() bool                 // this node has the state of the cluster, or no peer responds
-	CertificateSecrets() [][]byte // encrypt the records; the first one encrypts, all decrypt
+	Synced() bool                 // true once this node has the cluster's state, or no peer responds
+	CertificateSecrets() [][]byte // keys for the records; the first one encrypts, and all decrypt
 	Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error)
 	Handle(topic string, reply func(request []byte) ([]byte, error))
 }
 
-// Every node has all records, and publishes only their digest by gossip. A node that sees an unknown digest
-// fetches the newer records from that peer. Each certificate has one owner among the live nodes, by
-// rendezvous hashing, which orders it.
+// Every node holds all records, but gossips only their digest. A node that sees an unknown digest fetches the newer
+// records from that peer. Each certificate is ordered by its owner, which is chosen among the live nodes by rendezvous
+// hashing.
 const (
-	fetchesAtOnce = 3           // peers in one exchange
-	maxFetchPause = time.Minute // after errors
+	fetchesAtOnce = 3           // most peers fetched from in one exchange
+	maxFetchPause = time.Minute // longest retry delay after errors
 )
 
 var stateTopic = gossip.Topic[nodeState]{Spec: gossip.Certificates}
 
 // nodeState is what each node publishes about itself.
 type nodeState struct {
-	// Answers is the digest of the answers to challenges that the workers of the node give.
+	// Answers is the digest of the challenge answers that the node's workers give.
 	Answers string `json:"answers"`
 	digests
-	// Passive: the node has no listeners, like a witness. It keeps the records, but orders nothing and gets no challenges.
+	// Passive is set if the node has no listeners, like a witness. It keeps the records, but orders nothing and
+	// receives no challenges.
 	Passive bool `json:"passive,omitempty"`
 }
 
 // digests are equal on nodes with the same records.
 type digests struct {
-	All    uint64 `json:"all,omitempty"`    // 0: there are none
-	Active uint64 `json:"active,omitempty"` // of the orders in progress
+	All    uint64 `json:"all,omitempty"`    // covers all records; 0 if there are none
+	Active uint64 `json:"active,omitempty"` // covers the orders in progress
 }
 
 // replicas fetches the records of the other nodes. One goroutine uses it, except for the replies to peers.
@@ -55,11 +56,11 @@ type replicas struct {
 	started time.Time
 	cluster Cluster
 	storage *Storage
-	members []string               // this node, and then the live ones that are not passive
-	offers  map[string]uint64      // digests of all live peers that have published their state
-	merged  map[uint64]bool        // digests of peers whose records this node has, or newer ones
+	members []string               // this node, followed by the live peers that are not passive
+	offers  map[string]uint64      // the digest of each live peer that has published its state
+	merged  map[uint64]bool        // peer digests whose records this node already has, or has newer versions of
 	failed  map[string]failedFetch // by peer
-	behind  bool                   // the last exchange left a digest that is not merged
+	behind  bool                   // some peer's digest was still unmerged after the last exchange
 	passive time.Time              // when this node last had no listeners
 
 }
@@ -111,21 +112,24 @@ func (r *replicas) exchange(ctx context.Context) error {
 		merged[digest], merged[r.storage.digests().All], offers[peer] = true, true, digest
 	}
 	r.behind = slices.ContainsFunc(peers, func(peer string) bool { return !merged[offers[peer]] })
-	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] }) // also dead ones
+	maps.DeleteFunc(r.failed, func(peer string, _ failedFetch) bool { return merged[offers[peer]] }) // this also forgets dead peers
 	if failed := sortedKeys(r.failed); len(failed) > 0 && ctx.Err() == nil {
 		return fmt.Errorf("fetch certificates: %w", r.failed[failed[0]].err)
 	}
 	return nil
 }
 
-// membersTimeout bounds the wait of membersKnown, because a peer that hangs in its start publishes no state.
+// membersTimeout limits how long membersKnown waits, because a peer that hangs during startup never publishes its
+// state.
 const membersTimeout = 30 * time.Second
 
-// activationTime is how long a node that gets its first listeners waits for passive peers, which may have got them too.
+// activationTime is how long a node that gets its first listeners waits for passive peers, which may just have got
+// listeners too.
 const activationTime = 5 * time.Second
 
-// membersKnown reports whether every live peer has published its state, and this node has its records. Nodes
-// that start together would otherwise all own every record, and a new one would order what the others have.
+// membersKnown reports whether every live peer has published its state, and this node has fetched their records.
+// Without this wait, nodes that start together would each own every record, and a new node would order certificates
+// that the others already have.
 func (r *replicas) membersKnown() bool {
 	if hasPassive := len(r.members) <= len(r.offers); !r.cluster.Synced() || hasPassive && time.Since(r.passive) < activationTime {
 		return false
@@ -139,7 +143,7 @@ func (r *replicas) membersKnown() bool {
 // owner returns the live node that owns a record, as of the last exchange.
 func (r *replicas) owner(name string) string { return ownerAmong(r.members, name) }
 
-// rank returns the number of live nodes that would own a record before this one.
+// rank returns how many live nodes come before this one in the line to own a record.
 func (r *replicas) rank(name string) (before int) {
 	own := digestOf(r.self, name)
 	for _, member := range r.members[1:] {
@@ -175,7 +179,8 @@ func digestOf(member, name string) []byte {
 // all reports whether each live node has published a state that meets a condition.
 func (r *replicas) all(meets func(nodeState) bool) bool { return len(r.except(meets)) == 0 }
 
-// except returns the live nodes without a state that meets a condition. One that has just started has none.
+// except returns the live nodes whose published state does not meet a condition. This includes nodes that have just
+// started and published nothing yet.
 func (r *replicas) except(meets func(nodeState) bool) (names []string) {
 	met := map[string]bool{}
 	for _, m := range stateTopic.Read(r.cluster) {

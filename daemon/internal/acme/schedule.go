@@ -16,7 +16,7 @@ import (
 // per name and hour.
 var pauses = []time.Duration{time.Minute, 5 * time.Minute, 15 * time.Minute, time.Hour, 3 * time.Hour, 12 * time.Hour}
 
-// maxPause bounds the time that a CA can request with Retry-After.
+// maxPause limits the pause that a CA can request with Retry-After.
 const maxPause = 7 * 24 * time.Hour
 
 // pause returns the time until the next attempt after a number of errors.
@@ -24,11 +24,12 @@ func pause(failures int) time.Duration {
 	return pauses[min(max(failures, 1), len(pauses))-1]
 }
 
-// minPause ends the halving of pauses just before a certificate expires.
+// minPause is the shortest pause that renewalPause returns, just before a certificate expires.
 const minPause = 5 * time.Second
 
-// renewalPause is pause for a certificate that expires in left. It uses at most half of that time, so that a CA which returns
-// before the expiry gets another request. After the expiry, left is negative, and the pauses grow again from the shortest.
+// renewalPause is like pause, for a certificate that expires in left. It waits at most half of the remaining time, so
+// that a CA that recovers before the expiry gets another request. After the expiry left is negative, and the pauses
+// grow again from the shortest.
 func renewalPause(failures int, left time.Duration) time.Duration {
 	if left <= 0 {
 		return min(pause(failures), max(-left, pause(1)))
@@ -45,8 +46,8 @@ func (t *attempt) pause() time.Duration {
 	return renewalPause(t.state.Failures, issued.NotAfter.Sub(t.m.now()))
 }
 
-// waits reports whether the next attempt is not due yet. An attempt that is further away than any
-// pause was planned with a wrong clock.
+// waits reports whether the next attempt is not due yet. An attempt that is further away than maxPause was planned with
+// a wrong clock, and counts as due.
 func (o *order) waits(now time.Time) bool {
 	return now.Before(o.Next) && o.Next.Sub(now) <= maxPause
 }
@@ -56,21 +57,22 @@ func (o *order) isAtOtherCA(directory string) bool {
 	return o.Directory != "" && o.Directory != directory
 }
 
-// Interval of the requests for a suggested renewal time, if the CA sends none or an extreme one.
+// These set how often the CA is asked for a suggested renewal time. checkEvery applies if the CA names no interval, and
+// the other two bound the interval that it names.
 const (
 	checkEvery = 6 * time.Hour
 	checkLeast = time.Hour
 	checkMost  = 24 * time.Hour
 )
 
-// needsCheck reports whether to request the renewal time again. A check that is further away than any
-// interval means a wrong clock, which the response corrects.
+// needsCheck reports whether to ask the CA for the renewal time again. A check that is further away than any interval
+// means that the clock is wrong, so it is due too, and the response corrects the clock.
 func (c *certificate) needsCheck(now time.Time) bool {
 	return !c.Check.IsZero() && (!now.Before(c.Check) || c.Check.Sub(now) > checkMost+skewFrom)
 }
 
-// follow uses the renewal time that the CA suggests. A window that did not change keeps its random
-// time.
+// follow adopts the renewal time that the CA suggests. If the window has not changed, the random time already chosen
+// within it is kept.
 func (c *certificate) follow(suggestion acme.RenewalInfo, now time.Time) {
 	c.Check = now.Add(checkEvery).UTC()
 	if suggestion.RetryAfter != nil {
@@ -86,8 +88,9 @@ func (c *certificate) follow(suggestion acme.RenewalInfo, now time.Time) {
 	}
 }
 
-// delayRenewal keeps a new certificate for an hour, or a third of its remaining time if that is
-// less. A CA that backdates certificates or suggests past times would otherwise get endless orders.
+// delayRenewal makes sure that a new certificate is kept for at least an hour, or a third of its remaining lifetime if
+// that is less. Otherwise a CA that backdates certificates or suggests times in the past would get an endless stream of
+// orders.
 func (c *certificate) delayRenewal(now time.Time) {
 	if least := now.Add(min(time.Hour, c.NotAfter.Sub(now)/3)); c.Renew.Before(least) {
 		c.Renew = least.UTC()
@@ -100,8 +103,8 @@ func (c *certificate) leaf() (*x509.Certificate, error) {
 	return pair.Leaf, err
 }
 
-// checkRenewal asks the CA again when to renew a certificate. If it does not answer, the last
-// time stays.
+// checkRenewal asks the CA again when to renew a certificate. If the CA does not answer, the previous renewal time
+// stays.
 func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id string) {
 	var issued certificate
 	rank := m.storage.read(certificateKind+id, &issued)
@@ -117,7 +120,7 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	}
 	before := issued.Window
 	if issued.follow(suggestion, m.now()); issued.Window == before {
-		m.storage.delayCheck(certificateKind+id, issued.Check) // 100 000 certificates would make five records per second
+		m.storage.delayCheck(certificateKind+id, issued.Check) // only in memory, or 100 000 certificates would write five records a second
 		return
 	}
 	if err := m.storage.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
@@ -139,8 +142,8 @@ func (m *Manager) suggestedRenewal(ctx context.Context, a *config.ACMESettings, 
 	return c.GetRenewalInfo(ctx, leaf)
 }
 
-// replaced returns the identifier of the certificate that an order replaces, by which the CA exempts
-// the order from its limits. It must be one of the same account.
+// replaced returns the identifier of the certificate that an order replaces, which exempts the order from the CA's rate
+// limits. That certificate must belong to the same account. Otherwise it returns "".
 func (t *attempt) replaced(thumbprint string) string {
 	var issued certificate
 	if t.m.storage.read(certificateKind+t.id, &issued) == 0 || issued.Account != thumbprint || issued.Check.IsZero() {
@@ -150,13 +153,13 @@ func (t *attempt) replaced(thumbprint string) string {
 	if err != nil {
 		return ""
 	}
-	id, _ := acme.ARIUniqueIdentifier(leaf) // "": the order replaces none
+	id, _ := acme.ARIUniqueIdentifier(leaf) // on an error, the order replaces nothing
 	return id
 }
 
-// renewalTime returns when to renew a certificate if the CA suggests no time: after two thirds of
-// its lifetime, with a spread of a twentieth, so that certificates of the same day are not all
-// renewed in the same hour.
+// renewalTime returns when to renew a certificate if the CA suggests no time. That is after two thirds of its lifetime,
+// minus a random jitter of up to a twentieth, so that certificates issued on the same day are not all renewed in the
+// same hour.
 func renewalTime(leaf *x509.Certificate) time.Time {
 	life := leaf.NotAfter.Sub(leaf.NotBefore)
 	return leaf.NotBefore.Add(life*2/3 - rand.N(life/20+1))

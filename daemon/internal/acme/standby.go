@@ -5,11 +5,10 @@ import (
 	"time"
 )
 
-// A live owner gets no certificate if its disk is full, if its configuration lacks the
-// certificate, or if it cannot reach the CA. The other nodes then take over, in the order of
-// rendezvous hashing.
+// A certificate's owner may be alive and still fail to obtain it, because its disk is full, its configuration lacks the
+// certificate, or it cannot reach the CA. The other nodes then take over, in rendezvous hashing order.
 
-// standbyStep is how long work must be due before the next node begins it.
+// standbyStep is how long work must have been due before the next node in line starts it.
 const standbyStep = 2 * time.Minute
 
 // owns reports whether this node is the owner of a record.
@@ -17,8 +16,8 @@ func (m *Manager) owns(record string) bool {
 	return m.replicas == nil || m.replicas.owner(record) == m.o.Node
 }
 
-// hasTurn reports whether this node does the work for a certificate. A node whose attempt failed for
-// a reason of its own comes after the others.
+// hasTurn reports whether this node should do the work for a certificate. A node whose attempt failed for a local
+// reason moves to the end of the line.
 func (m *Manager) hasTurn(id, directory string, now time.Time) bool {
 	if m.replicas == nil {
 		return true
@@ -41,8 +40,8 @@ func containsAll(list, names []string) bool {
 	return !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(list, name) })
 }
 
-// takesOver reports whether the work for a record has been due for so long that it is the turn of
-// the node at this place.
+// takesOver reports whether the work for a record has been due long enough for the node at this place in line to take
+// over. For example, place 2 takes over after 2*standbyStep.
 func (m *Manager) takesOver(record string, place int, due bool, now time.Time) bool {
 	if !due {
 		delete(m.dueSince, record)
@@ -54,8 +53,8 @@ func (m *Manager) takesOver(record string, place int, due bool, now time.Time) b
 	return now.Sub(m.dueSince[record]) >= time.Duration(place)*standbyStep
 }
 
-// isUnattended reports whether a certificate is due and no node is ordering it. Only the owner
-// changes the CA, because nodes with different CAs would replace each other's certificates.
+// isUnattended reports whether a certificate is due and no node is ordering it. A change of CA is left to the owner,
+// because nodes configured with different CAs would keep replacing each other's certificates.
 func (m *Manager) isUnattended(id, directory string, now time.Time) bool {
 	var o order
 	m.storage.read(orderKind+id, &o)

@@ -11,8 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Renewals returns the state of the certificates of the running configuration, by the titles of
-// their files.
+// Renewals returns the state of each certificate in the running configuration, keyed by config.FileTitle of its file.
 func (m *Manager) Renewals() map[string]api.Renewal {
 	members := []string{m.o.Node}
 	if m.replicas != nil {
@@ -26,7 +25,7 @@ func (m *Manager) Renewals() map[string]api.Renewal {
 	return all
 }
 
-// renewals yields the state of each certificate of the running configuration, without its node.
+// renewals yields the state of each certificate in the running configuration, with Node left empty.
 func (m *Manager) renewals(yield func(wanted, api.Renewal) bool) {
 	m.mu.Lock()
 	c := m.config
@@ -58,7 +57,7 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 	}
 	var o order
 	if m.storage.read(orderKind+id, &o); !m.needs(id, &o, directory, m.now()) {
-		return r // errors are those of a wrong clock
+		return r // any recorded errors were caused by a wrong clock
 	}
 	if o.Requested {
 		r.Next, r.Reason = time.Time{}, "an operator requested it"
@@ -73,8 +72,8 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 	return r
 }
 
-// Renew orders a new certificate for a domain now, even if the last one failed a moment ago. It
-// reports whether the running configuration has such a certificate.
+// Renew orders a new certificate for a domain now, even if the last attempt failed a moment ago. It reports whether the
+// running configuration has such a certificate.
 func (m *Manager) Renew(domain string) (found bool, err error) {
 	m.mu.Lock()
 	c := m.config
@@ -98,11 +97,11 @@ func (m *Manager) Renew(domain string) (found bool, err error) {
 	return found, nil
 }
 
-// failuresForProblem is the number of failed orders in a row that makes a certificate a problem. The
-// CA may be down for a few minutes.
+// failuresForProblem is how many consecutive renewals must fail before the status reports a problem, since the CA may
+// just be down for a few minutes.
 const failuresForProblem = 3
 
-// Problems returns the certificates without a valid replacement.
+// Problems reports certificates that cannot be obtained or renewed, an unwritable disk and a wrong clock.
 func (m *Manager) Problems() (all []api.Problem) {
 	if err := m.storage.unwritable(); err != nil {
 		all = append(all, api.Problem{Subject: "certificates", Text: "this node orders and renews none: " + err.Error(), Do: "free disk space, or give lbd write permission"})

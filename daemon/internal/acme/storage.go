@@ -20,12 +20,11 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// Record is one value that all nodes of a cluster have: an account, the state of an order, or a
+// Record is one value that is replicated to all nodes of a cluster. It is an account, the state of an order, or a
 // certificate with its key.
 type Record struct {
 	Name string `json:"name"` // account/ID, order/ID or certificate/ID
-	// Rank decides between different bodies: the record with the higher rank replaces the other one
-	// on every node.
+	// Rank resolves conflicts between versions of a record. The version with the higher rank wins on every node.
 	Rank    uint64          `json:"rank"`
 	Expires time.Time       `json:"expires"` // nodes remove the record after this time
 	Body    json.RawMessage `json:"body"`
@@ -35,18 +34,18 @@ func (r Record) compare(o Record) int {
 	return cmp.Or(cmp.Compare(r.Rank, o.Rank), bytes.Compare(r.Body, o.Body))
 }
 
-// Storage has the records of a node, in memory and on its disk. In a cluster the files are encrypted.
+// Storage holds a node's records, in memory and on disk. In a cluster the files are encrypted.
 type Storage struct {
 	dir     string
-	secrets func() [][]byte // the first one encrypts, all decrypt; none: no encryption
+	secrets func() [][]byte // the first one encrypts, and all decrypt; without any, files are plain
 
-	mu      sync.Mutex // guards the fields below, also while they are saved
+	mu      sync.Mutex // guards the fields below, and is held while records are written
 	records index
 	swept   time.Time // when maintain last looked for expired records
-	secret  []byte    // that encrypts the files; nil: none
-	// stale has the records whose files are missing, older or encrypted with another secret.
+	secret  []byte    // the secret with which the files are encrypted, or nil
+	// stale lists the records whose files are missing, outdated or encrypted with a different secret.
 	stale   map[string]bool
-	failure error // of the last write
+	failure error // the error from the last write, or nil
 }
 
 // OpenStore reads the records in a directory. Files that cannot be read are set aside, with a
@@ -159,8 +158,8 @@ func (s *Storage) Put(r Record) (changed bool, err error) {
 	return true, nil
 }
 
-// accept is Put for records of another node. They are in memory at once, and maintain saves them, so that the
-// workers get them although the disk is slow or full.
+// accept is like Put, for records from another node. It stores them in memory at once and leaves the saving to
+// maintain, so that the workers get them even if the disk is slow or full.
 func (s *Storage) accept(records []Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -184,8 +183,8 @@ func (s *Storage) unwritable() error {
 	return s.failure
 }
 
-// Restore adds the records of a backup, except those that the storage has with a higher rank. With
-// check it only validates them.
+// Restore adds the records from a backup, except where the storage has a higher-ranked version. If check is set, it
+// only validates them.
 func (s *Storage) Restore(records []Record, check bool) error {
 	for _, r := range records {
 		if err := r.valid(); err != nil {
@@ -203,7 +202,7 @@ func (s *Storage) Restore(records []Record, check bool) error {
 	return nil
 }
 
-// read decodes the body of a record into v. It returns the rank; 0: there is no such record.
+// read decodes a record's body into v. It returns the record's rank, or 0 if there is no such record.
 func (s *Storage) read(name string, v any) (rank uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -224,7 +223,7 @@ func (s *Storage) read(name string, v any) (rank uint64) {
 	return e.Rank
 }
 
-// delayCheck sets certificate.Check in the memory of this node only.
+// delayCheck sets certificate.Check in this node's memory only, without saving or replicating it.
 func (s *Storage) delayCheck(name string, until time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -235,7 +234,7 @@ func (s *Storage) delayCheck(name string, until time.Time) {
 	}
 }
 
-// save replaces a record by one with the next rank, or with rank least if that is higher.
+// save stores v as a new version of a record. Its rank is one above the old version's, or least if that is higher.
 func (s *Storage) save(name string, least uint64, expires time.Time, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -254,13 +253,13 @@ func (s *Storage) save(name string, least uint64, expires time.Time, v any) erro
 // Bounds of maintain.
 const (
 	sweepEvery   = time.Minute
-	writeFor     = 100 * time.Millisecond // each file waits for the disk, and readers wait for maintain
-	writesAtOnce = 32                     // the file system commits them together
+	writeFor     = 100 * time.Millisecond // time limit per call, since each write waits for the disk and blocks readers
+	writesAtOnce = 32                     // concurrent writes, which the file system commits together
 )
 
-// maintain removes expired records that are not in use, saves those of other nodes, repeats failed writes, and
-// encrypts the files again after the key of the cluster has changed. Records in use stay, because the clock
-// of the node may be wrong. It reports whether more files wait.
+// maintain removes expired records, saves records received from other nodes, retries failed writes, and re-encrypts the
+// files after the cluster key has changed. An expired record that is still in use is kept, because the node's clock may
+// be wrong. more is true if there are files left to write.
 func (s *Storage) maintain(now time.Time, used func(name string) bool) (more bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -294,7 +293,7 @@ func (s *Storage) maintain(now time.Time, used func(name string) bool) (more boo
 	return false, s.failure
 }
 
-// probeSize is the size of a file that tests the disk: that of a large record, in bytes.
+// probeSize is the size in bytes of the file that tests the disk. It matches a large record.
 const probeSize = 16 << 10
 
 func (s *Storage) path(name string) string {
@@ -343,7 +342,7 @@ func (s *Storage) writeFile(path string, text []byte) error {
 // note records the result of a write, and returns its error.
 func (s *Storage) note(err error) error {
 	if cause := syscall.Errno(0); errors.As(err, &cause) {
-		err = cause // without the random name of a temporary file, so that equal errors are logged once
+		err = cause // drop the temporary file's random name, so that repeated errors are logged once
 	}
 	if s.failure = nil; err != nil {
 		s.failure = fmt.Errorf("save the state of certificates in %s: %w", s.dir, err)
@@ -380,7 +379,7 @@ func openRecord(text []byte, secrets [][]byte) (r Record, err error) {
 	return r, r.valid()
 }
 
-// valid checks the name of a record, which becomes the name of a file.
+// valid checks a record's name, because it becomes a file name.
 func (r Record) valid() error {
 	kind, id, _ := strings.Cut(r.Name, "/")
 	if !slices.Contains([]string{accountKind, orderKind, certificateKind}, kind+"/") || len(id) != idLength || strings.Trim(id, "0123456789abcdef") != "" {

@@ -15,14 +15,14 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// tsigFudge is the permitted difference of the clocks, in seconds.
+// tsigFudge is the permitted clock difference, in seconds.
 const tsigFudge = 300
 
 // algorithms are tried in turn if none is configured. RFC 8945, section 6, advises against MD5.
 var algorithms = []string{"hmac-sha256", "hmac-sha512", "hmac-sha384", "hmac-sha224", "hmac-sha1"}
 
-// sendUpdate returns the response to an update, which it signs if there is a key (RFC 8945). A server
-// responds BADKEY if its key has another algorithm.
+// sendUpdate sends a dynamic update, signed with TSIG if there is a key (RFC 8945), and returns the response. A server
+// responds with BADKEY if its key uses a different algorithm, so that error makes it try the next one.
 func (m *Manager) sendUpdate(ctx context.Context, client *dns.Client, u *config.DNSUpdate, update *dns.Msg) (*dns.Msg, error) {
 	if u.Key == "" {
 		response, _, err := client.ExchangeContext(ctx, update, u.Server)

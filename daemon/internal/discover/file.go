@@ -15,14 +15,14 @@ const (
 	maxFile    = 4 << 20
 )
 
-// file is a source that reads a list of backends. It compares contents, because a file may be
-// written in place, replaced, or be a symbolic link that changes. A new content counts when two
+// file is a source that reads a list of backends from a file. It detects changes by comparing contents, because the
+// file may be rewritten in place, replaced, or be a symbolic link that changes. New content takes effect only when two
 // reads in a row return it, because a program may still be writing.
 type file struct {
 	path string
 
-	text    []byte // content of answer
-	pending []byte // content of the last read if it differs from text, else nil
+	text    []byte // the content from which answer was parsed
+	pending []byte // the last content read, if it differs from text; otherwise nil
 	answer  Answer
 	known   bool // text and answer are set
 }

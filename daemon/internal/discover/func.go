@@ -13,10 +13,10 @@ import (
 	"github.com/cirque-lb/lb/internal/config/render"
 )
 
-// funcEvery is the time after which a program's function that has returned nil is called again.
+// funcEvery is how long to wait before calling a program's discovery function again after it has returned nil.
 const funcEvery = 5 * time.Second
 
-// runFunc takes the place of runWatch for the function of a program, which sends its lists when it likes.
+// runFunc is the counterpart of runWatch for a program's discovery function, which sends its lists whenever it likes.
 func (s *Set) runFunc(ctx context.Context, w *watch, find public.DiscoverFunc) {
 	asked := sync.OnceFunc(func() { close(w.asked) })
 	learn := func(a Answer, err error) time.Duration {
@@ -38,7 +38,8 @@ func (s *Set) runFunc(ctx context.Context, w *watch, find public.DiscoverFunc) {
 	}
 }
 
-// followFunc passes the lists of one call to learn. It returns when ctx ends, even if the function does not.
+// followFunc calls find once, and passes each list that it sends to learn. It returns when ctx ends, even if find does
+// not.
 func followFunc(ctx context.Context, find public.DiscoverFunc, learn func(Answer, error) time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -87,7 +88,7 @@ func cloneBackends(all []public.Backend) []public.Backend {
 	return all
 }
 
-// answerOf gives a list the defaults and checks of a file of backends.
+// answerOf converts a program's list to an Answer, with the same defaults and checks as for a file of backends.
 func answerOf(all []public.Backend) (Answer, error) {
 	if len(all) > config.MaxBackends {
 		return Answer{}, fmt.Errorf("%d backends; a pool has at most %d", len(all), config.MaxBackends)

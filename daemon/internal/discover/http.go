@@ -18,7 +18,7 @@ const httpEvery = 5 * time.Second
 type list struct {
 	api    *registry
 	url    string
-	tag    string // ETag of answer; "": none
+	tag    string // the ETag of answer, if any
 	answer Answer
 }
 
@@ -38,7 +38,7 @@ func (l *list) Find(ctx context.Context) (Answer, error) {
 	res, err := l.api.client.Do(req)
 	if err != nil {
 		if e := (*url.Error)(nil); errors.As(err, &e) {
-			err = e.Err // without the URL, which is the name of the source
+			err = e.Err // drop the URL, which is already the source's name
 		}
 		return Answer{}, err
 	}

@@ -18,16 +18,16 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// podFiles has the token, the CA and the namespace of a pod.
+// podFiles is the directory that holds a pod's token, CA and namespace.
 const podFiles = "/var/run/secrets/kubernetes.io/serviceaccount/"
 
 // kubernetes is a source for the endpoints of a service in Kubernetes.
 type kubernetes struct {
 	api     *registry
-	path    string // of the endpoint slices, with a selector
-	port    string // name or number; "": the only one
-	udp     bool   // the default port is one of UDP
-	version string // of slices
+	path    string // request path for the endpoint slices, including the selector
+	port    string // name or number; if empty, the service's only port
+	udp     bool   // prefer a UDP port as the default
+	version string // the resourceVersion of the last listing
 	slices  map[string]endpointSlice
 }
 
@@ -60,12 +60,12 @@ type (
 	endpointPort struct {
 		Name     string `json:"name"`
 		Port     int    `json:"port"`
-		Protocol string `json:"protocol"` // "": TCP
+		Protocol string `json:"protocol"` // empty means TCP
 	}
 	endpoint struct {
 		Addresses  []string `json:"addresses"`
 		Conditions struct {
-			Ready   *bool `json:"ready"` // nil: true
+			Ready   *bool `json:"ready"` // nil means true
 			Serving *bool `json:"serving"`
 		} `json:"conditions"`
 	}
@@ -73,7 +73,7 @@ type (
 		Type   string `json:"type"`
 		Object struct {
 			endpointSlice
-			// Of the type Status, for errors.
+			// These fields come from the Status type, which is sent for errors.
 			Code    int    `json:"code"`
 			Message string `json:"message"`
 		} `json:"object"`
@@ -133,8 +133,8 @@ func (k *kubernetes) apply(c sliceChange) (changed bool, err error) {
 	return true, nil
 }
 
-// all returns the endpoints that are ready. Those that terminate and still serve are backups, as
-// for the proxy of Kubernetes.
+// all returns the endpoints that are ready. Endpoints that are terminating but still serving become backups, as in
+// kube-proxy.
 func (k *kubernetes) all() Answer {
 	found := Answer{Good: pollEvery}
 	var spare []config.Backend
@@ -149,7 +149,7 @@ func (k *kubernetes) all() Answer {
 			if port == 0 || len(e.Addresses) == 0 || !ready && (e.Conditions.Serving == nil || !*e.Conditions.Serving) {
 				continue
 			}
-			b, err := backend(e.Addresses[0], port) // all addresses are the same endpoint
+			b, err := backend(e.Addresses[0], port) // all its addresses belong to the same endpoint
 			if b.Backup = !ready; ready || err != nil {
 				found.add("endpoint slice "+name, b, err)
 			} else {
@@ -161,8 +161,9 @@ func (k *kubernetes) all() Answer {
 	return found
 }
 
-// port returns the TCP or UDP port with a name or number, or without one the only port of a protocol.
-// It is 0 if the slice has no ports, because its pods have none with the name in the service.
+// port returns the TCP or UDP port that want names by name or number. If want is empty, it returns the only port for
+// the protocol. The result is 0 if the slice has no ports, which happens when its pods lack the port that the service
+// names.
 func (s endpointSlice) port(want string, udp bool) (int, error) {
 	protocol := "TCP"
 	if udp && slices.ContainsFunc(s.Ports, func(p endpointPort) bool { return p.Protocol == "UDP" }) {

@@ -26,21 +26,21 @@ import (
 // Limits of requests to registries.
 const (
 	dialTime = 3 * time.Second
-	// maxReply has room for 10 000 instances of Consul, which describes each in up to 4 KiB.
+	// maxReply is large enough for 10 000 Consul instances, at up to 4 KiB each.
 	maxReply = 64 << 20
 )
 
 // registry sends requests to the HTTP servers of a registry.
 type registry struct {
 	urls   []string // the first one is in use; a failure moves it to the end
-	socket string   // path of the Unix socket that all URLs mean; "": none
+	socket string   // if set, all requests go to this Unix socket
 	header http.Header
-	token  string   // file with the token; "": none
-	files  []string // CAs, client certificate and key; "": none
+	token  string   // path of the token file, if any
+	files  []string // paths of the CA, client certificate and key; each may be empty
 
-	secret        string   // content of token
-	authorization string   // header with the token
-	texts         [][]byte // contents of files, for which client was made
+	secret        string   // the token file's content
+	authorization string   // the Authorization header's value
+	texts         [][]byte // the contents of files with which client was created
 	client        *http.Client
 }
 
@@ -58,7 +58,7 @@ func newRegistry(d config.Discovery, presets ...string) *registry {
 	return a
 }
 
-// load reads the files again, because programs renew tokens and certificates.
+// load rereads the token and certificate files, because other programs renew them.
 func (a *registry) load() error {
 	texts := make([][]byte, len(a.files))
 	for i, name := range append([]string{a.token}, a.files...) {
@@ -204,7 +204,7 @@ func (a *registry) decode(res *http.Response, v any) (http.Header, error) {
 	return res.Header, nil
 }
 
-// backend returns the backend of an address and a port that a registry has.
+// backend validates an address and a port from a registry, and returns them as a backend.
 func backend(address string, port int) (config.Backend, error) {
 	a, err := netip.ParseAddr(address)
 	if err != nil || a.Unmap().IsUnspecified() || a.IsMulticast() {

@@ -18,14 +18,14 @@ import (
 const (
 	maxTargets = 1000
 	lookups    = 8    // concurrent lookups of targets
-	maxWeight  = 1000 // of a backend; records have up to 65535
+	maxWeight  = 1000 // largest backend weight; SRV weights go up to 65535
 )
 
 // records is the source for the targets of an SRV name (RFC 2782).
 type records struct {
 	name    string
 	servers []netip.AddrPort
-	hosts   map[string]*host // by target
+	hosts   map[string]*host // keyed by target name
 }
 
 func newRecords(d config.Discovery) *records {
@@ -40,9 +40,8 @@ type target struct {
 	err       error
 }
 
-// Find looks up SRV records and the addresses of their targets. It skips targets without an
-// address, and a target whose lookup fails keeps its last addresses. Find fails if no lookup gives an
-// address.
+// Find looks up the SRV records and their targets' addresses. It skips targets without an address. A target whose
+// lookup fails keeps its last addresses. Find fails if no lookup yields an address.
 func (s *records) Find(ctx context.Context) (Answer, error) {
 	r, err := newResolver(s.servers)
 	if err != nil {
@@ -117,7 +116,7 @@ func (s *records) locate(ctx context.Context, r *resolver, targets []*target, ex
 	asking.Wait()
 }
 
-// came returns the addresses of a host in the additional records.
+// came returns the addresses that a response's additional records give for name, and their TTL.
 func came(extra []dns.RR, name string) ([]netip.Addr, time.Duration) {
 	var all []netip.Addr
 	good := latest
@@ -129,7 +128,7 @@ func came(extra []dns.RR, name string) ([]netip.Addr, time.Duration) {
 	return all, good
 }
 
-// addTo adds the backends of a target to an answer. Those without the best priority are backups.
+// addTo adds a target's backends to an answer. They are backups unless the target has the best priority.
 func (t *target) addTo(out *Answer, all []*target) {
 	out.Good = min(out.Good, t.good)
 	switch {
@@ -146,8 +145,8 @@ func (t *target) addTo(out *Answer, all []*target) {
 	}
 }
 
-// weight scales the weight of a record to that of backends. A record of weight 0 gets a small
-// share, and equal ones if all have 0 (RFC 2782).
+// weight scales the record's weight to a backend weight. A record with weight 0 still gets a small share, so all shares
+// are equal if all weights are 0 (RFC 2782).
 func (t *target) weight(all []*target) int {
 	most := 0
 	for _, o := range all {
@@ -156,8 +155,8 @@ func (t *target) weight(all []*target) int {
 	return scaleWeight(int(t.Weight), most)
 }
 
-// scaleWeight returns the weight of a backend whose source has larger weights, the largest of which
-// is most. It is at least 1.
+// scaleWeight scales w down so that most, the source's largest weight, does not exceed maxWeight. The result is at
+// least 1. For example, 30000 becomes 500 if most is 60000.
 func scaleWeight(w, most int) int {
 	if most > maxWeight {
 		w = w * maxWeight / most

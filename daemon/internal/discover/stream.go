@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// reportEvery is the minimum between two reports of a source with many changes.
+// reportEvery is the minimum time between two reports from a source that changes often.
 const reportEvery = time.Second
 
-// errFindAgain ends a stream without a failure.
+// errFindAgain ends a stream and asks for a new lookup. It does not count as a failure.
 var errFindAgain = errors.New("the source no longer has the changes since the last lookup")
 
 // follow decodes the JSON values of a response until it ends. It passes each to apply, and calls
