@@ -115,7 +115,7 @@ func (s ConfigStatus) DiffersFrom(o ConfigStatus) (paths []string) {
 	return slices.Compact(paths)
 }
 
-// follow compares the status of this node with those of its live peers.
+// follow compares this node's ConfigStatus with each live peer's, and records the differences.
 func (d *disagreement) follow(own ConfigStatus, peers map[string]ConfigStatus, now time.Time) {
 	nodes, digests := map[string][]string{}, ""
 	for _, name := range slices.Sorted(maps.Keys(peers)) {

@@ -17,8 +17,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Lifecycle takes a configuration from its text to the workers. Each command supplies only the next text, in the form
-// of an edit. All edits then go through the same steps, which are in change.go:
+// Lifecycle takes a configuration from its text to the workers. Each command supplies only the next text, in the
+// form of an edit. All edits then go through the same steps, which are in change.go:
 //
 //	build     parses the text, and reads the files that it names
 //	preview   compares the result with the running configuration, and rejects harmful changes (review.go)

@@ -10,8 +10,8 @@ import (
 
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
-// publishers is how many nodes publish each table. One is not enough, because a reinstalled node cannot read the record
-// of its earlier identity, which its peers may still count as a live publisher.
+// publishers is how many nodes publish each table. One is not enough, because a reinstalled node cannot read the
+// record of its earlier identity, which its peers may still count as a live publisher.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.

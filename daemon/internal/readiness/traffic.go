@@ -214,8 +214,8 @@ func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 	return r
 }
 
-// judgePool evaluates a pool. An overloaded pool drops connections from all nodes at random, so a node that loses many
-// of its own connections must not confirm a peer's fault.
+// judgePool evaluates a pool. An overloaded pool drops connections from all nodes at random, so a node that loses
+// many of its own connections must not confirm a peer's fault.
 func (all intervals) judgePool(now time.Time) result {
 	failing := all.after(all.lastSuccess())
 	count, wait := int(failing.sum().SYNs), stallAfter

@@ -94,8 +94,8 @@ func openBinary(path string) (*os.File, error) {
 	return f, nil
 }
 
-// start starts all workers of a set, and calls prepare for each. If one fails, it kills all
-// of them. The caller has called beginChange.
+// start starts all workers of a set, and calls prepare for each. If one fails, it kills
+// all of them. The caller has called beginChange.
 func (sv *Supervisor) start(ctx context.Context, set *workerSet, prepare func(*worker) error) error {
 	var all sync.WaitGroup
 	errs := make([]error, set.processes)
@@ -210,7 +210,7 @@ func (sv *Supervisor) register(ctx context.Context, w *worker, generation uint64
 	sv.event("worker.start", w, "")
 }
 
-// redirectLogs moves the stderr of a worker from its start log to that of the supervisor.
+// redirectLogs switches a worker's stderr from its start log to the supervisor's stderr.
 func (sv *Supervisor) redirectLogs(ctx context.Context, w *worker) {
 	if w.startLog == nil {
 		return

@@ -47,7 +47,7 @@ type CA struct {
 // Ports are those to which pebble connects for validations.
 type Ports struct {
 	HTTP, TLS int
-	DNS       string // address of another DNS server; "": pebble-challtestsrv
+	DNS       string // address of another DNS server; defaults to pebble-challtestsrv
 	// More has further settings of pebble's configuration file.
 	More map[string]any
 }
