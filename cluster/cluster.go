@@ -306,7 +306,7 @@ func (c *Cluster) adopt(l list) {
 		if had := v.seedAgreed; v.adopt([16]byte(l.Seed), l.SeedAgreed, l.Epochs) {
 			signal(c.changed)
 			if had {
-				c.event("cluster.seed", c.options.Name, "adopting the flow seed of another part of the cluster, which has the newer epoch; connections can move to other nodes")
+				c.event("cluster.seed", c.options.Name, "adopting the flow seed of another cluster partition, whose epoch is newer; connections may move to other nodes")
 			}
 		}
 	})

@@ -212,7 +212,7 @@ func (c *Cluster) vouch(name string, key []byte, free time.Duration) (first bool
 	case pinned && free < c.reclaim:
 		return false, errForged
 	case !pinned && len(id.pins) >= maxMember && !c.forgetName():
-		return false, errors.New("more names than can be remembered")
+		return false, errors.New("too many node names to remember")
 	}
 	id.pins[name] = pin{Key: bytes.Clone(key)}
 	c.pinsChanged = true

@@ -44,7 +44,7 @@ func ParseKeys(file []byte) ([]Key, error) {
 			return nil, fmt.Errorf("line %d: a key is 64 hexadecimal digits, this line has something else (create a key with lbctl cluster key new)", number)
 		}
 		if len(keys) == 2 {
-			return nil, fmt.Errorf("line %d: a third key; a rotation needs two", number)
+			return nil, fmt.Errorf("line %d: the file has a third key, but it may hold at most two", number)
 		}
 		keys = append(keys, k)
 	}

@@ -198,7 +198,7 @@ func (c *Cluster) receiveDoubt(kind byte, body []byte) error {
 		return fmt.Errorf("read a doubt: %w", err)
 	}
 	if len(d.Names) > maxDoubted {
-		return fmt.Errorf("a doubt about %d nodes: %w", len(d.Names), errOversized)
+		return fmt.Errorf("read a view mismatch about %d nodes: %w", len(d.Names), errOversized)
 	}
 	if kind == kindObjection {
 		c.acceptObjection(d)

@@ -130,7 +130,7 @@ func decodeEpochs(body []byte) ([]steering.Epoch, error) {
 
 func validAll(epochs []steering.Epoch) error {
 	if len(epochs) > retained {
-		return fmt.Errorf("read epochs: %d of them, %d is the most", len(epochs), retained)
+		return fmt.Errorf("read epochs: got %d, the limit is %d", len(epochs), retained)
 	}
 	for _, e := range epochs {
 		if err := valid(e); err != nil {

@@ -135,7 +135,7 @@ func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error
 	if !t.Insecure {
 		c.RootCAs = x509.NewCertPool()
 		if !c.RootCAs.AppendCertsFromPEM(files[cmp.Or(t.CA, config.SystemCAs)]) {
-			return c, fmt.Errorf("%s holds no certificate", cmp.Or(t.CA, "the file of the system's CAs"))
+			return c, fmt.Errorf("%s holds no certificate", cmp.Or(t.CA, "the system CA file"))
 		}
 	}
 	if t.Cert != "" {

@@ -196,7 +196,7 @@ func withAndWithoutBPF(t *testing.T, test func(*testing.T, *site)) {
 			}
 			s.secureHTTP3()
 			test(t, s)
-			if forwards && !strings.Contains(s.out.String(), "workers forward the packets") {
+			if forwards && !strings.Contains(s.out.String(), "workers forward HTTP/3 packets") {
 				t.Error("lbd has loaded its program")
 			}
 		})

@@ -69,7 +69,7 @@ func Main(p Program) {
 }
 
 // documentAdvice follows the errors of a saved document, which lbd validate does not read.
-const documentAdvice = "This version rejects the shared configuration in data_dir, so a change of the configuration file does not help. " +
+const documentAdvice = "This version rejects the shared configuration in data_dir, so changing the configuration file does not help. " +
 	"Start the previous version of lbd, correct the text of `lbctl config show` with `lbctl config apply`, and upgrade again."
 
 // fileAdvice takes its place if the fault is in a file that the document names. No version would start.

@@ -39,7 +39,7 @@ func setUp(p Program) error {
 	}
 	if p.Config != nil {
 		if len(p.Filters)+len(p.Checks)+len(p.Discover) > 0 {
-			return errors.New("a Program with Config has no file that could name its Filters, Checks or Discover; put the functions into Config")
+			return errors.New("a Program with Config has no configuration file that could refer to its Filters, Checks or Discover; put the functions into Config")
 		}
 		if err := compile(p); err != nil {
 			return err
@@ -118,7 +118,7 @@ func parseAdopted(file string, text []byte) (*config.Config, error) {
 	return parse(file, text)
 }
 
-var errForeignConfig = errors.New("the worker has other filters in its Program.Config than the supervisor: " +
+var errForeignConfig = errors.New("the worker's Program.Config has different filters from the supervisor's: " +
 	"main must build the same routes in each process, in the same order, which a range over a map does not; " +
 	"if main reads them from data that has changed, run `lbctl upgrade`")
 

@@ -24,9 +24,9 @@ const reloadTimeout = 100 * time.Second
 func newReload() *cobra.Command {
 	c := &cobra.Command{
 		Use: "reload", Short: "Reload the configuration file of the running lbd", Args: usage(cobra.NoArgs),
-		Long: `Reload the configuration file of the running lbd, and wait until it is in force. If a
-key needs new processes, lbd replaces its own and the workers, as in an upgrade. If the
-file has errors, or a part of it cannot take effect, lbd keeps its running
+		Long: `Reload the configuration file of the running lbd, and wait until it has taken effect. If
+a changed key needs new processes, lbd replaces itself and the workers, as in an upgrade.
+If the file has errors, or any part of it cannot take effect, lbd keeps its running
 configuration, and the exit code is 3. systemctl reload lbd runs this command, and
 therefore fails in that case.`,
 	}

@@ -234,7 +234,7 @@ func TestADirectoryOfCertificatesIsFollowed(t *testing.T) {
 	write("c.key", c.Key)
 	write("d.pem", d.Cert, d.Key)
 	await("d.example", "d.example")
-	s.until("the cut file is reported", func() bool { return strings.Contains(s.out.String(), "certs/c.crt holds no whole certificate") })
+	s.until("the cut file is reported", func() bool { return strings.Contains(s.out.String(), "certs/c.crt holds no complete certificate") })
 	write("c.crt", c.Cert) // the directory stays unchanged
 	await("c.example", "c.example")
 	os.Remove(filepath.Join(s.dir, "certs", "b.pem"))

@@ -126,7 +126,7 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 		}
 	}
 	if reply.Cache != proxy.CacheLayout {
-		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in another way", "version", reply.Version)
+		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in a different format", "version", reply.Version)
 		d.supervisor.EmptyCache()
 	}
 	return nil
@@ -215,7 +215,7 @@ func (d *daemon) awaitPeers(ctx context.Context) {
 		if len(unaware) == 0 {
 			break
 		}
-		d.awaits.Store(new("the node does not serve yet in the view of " + words.SomeOf(unaware)))
+		d.awaits.Store(new("the node is not yet seen as serving by " + words.SomeOf(unaware)))
 		select {
 		case <-ctx.Done():
 			return

@@ -26,7 +26,7 @@ const maxInterim = 64 << 10
 
 var (
 	errInterim  = errors.New("the interim responses are too long")
-	errSwitched = errors.New("the backend switches protocols without a request for it")
+	errSwitched = errors.New("the backend switched protocols although the check did not ask for it")
 )
 
 // requestHTTP1 sends a request on conn and reads the response.

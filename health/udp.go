@@ -122,7 +122,7 @@ func probeDNS(exchange func([]byte) ([]byte, error), name string) (detail string
 	}
 	switch h, err := new(dnsmessage.Parser).Start(reply); {
 	case err != nil || !h.Response || h.ID != query.ID:
-		return "", fmt.Errorf("received %d bytes that are no response to the query", len(reply))
+		return "", fmt.Errorf("received %d bytes that are not a response to the query", len(reply))
 	case h.RCode != dnsmessage.RCodeSuccess:
 		code, named := responseCodes[h.RCode]
 		if !named {

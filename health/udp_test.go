@@ -43,8 +43,8 @@ func TestChecksByUDPJudgeTheReply(t *testing.T) {
 		{config.Check{UDP: true, Send: "ping", Receive: "pong", Timeout: brief}, silent, "down: no reply within 10ms"},
 		{config.Check{DNS: "example.com"}, resolver(0, 0), "up: NOERROR"},
 		{config.Check{DNS: "example.com."}, resolver(2, 0), "down: SERVFAIL"},
-		{config.Check{DNS: "example.com"}, resolver(0, 1), "down: received 29 bytes that are no response"},
-		{config.Check{DNS: "."}, echo, "down: received 17 bytes that are no response"},
+		{config.Check{DNS: "example.com"}, resolver(0, 1), "down: received 29 bytes that are not a response"},
+		{config.Check{DNS: "."}, echo, "down: received 17 bytes that are not a response"},
 		{config.Check{DNS: "example.com"}, nil, "down: port unreachable"},
 	} {
 		socket, err := net.ListenPacket("udp", "127.0.0.1:0")

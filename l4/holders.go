@@ -87,7 +87,7 @@ func viewOf(s steering.Steering) uint16 {
 func (e *Explanation) explainHolders(d *Datapath) {
 	for holders := d.applied.holders[flowKey(d.steering, e.Tuple)]; holders != 0; holders >>= 16 {
 		if i := slices.Index(d.derived.local, uint16(holders)); i >= 0 {
-			e.because("%s has published this connection, so it receives the packets before the owners of the row", d.derived.members[i].Name)
+			e.because("%s has pinned this connection, so it receives the packets before the owners of the row", d.derived.members[i].Name)
 		}
 	}
 }

@@ -117,7 +117,7 @@ func (d *Datapath) watchDrops() {
 	}
 	drops, err := ringbuf.NewReader(d.kernel.Drops)
 	if err != nil {
-		d.options.Log.Debug("no samples of dropped packets, only counters", "err", err)
+		d.options.Log.Debug("dropped packets are only counted, not sampled", "err", err)
 		return
 	}
 	d.drops = drops

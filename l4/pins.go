@@ -163,7 +163,7 @@ func (p pins) maps(spec *ebpf.CollectionSpec) (map[string]*ebpf.Map, error) {
 		}
 		pinned[name] = m
 		if err := s.Compatible(m); err != nil {
-			return pinned, fmt.Errorf("the map pinned as %s is of another build of lbd (remove it with lbd detach): %w", p.mapPath(name), err)
+			return pinned, fmt.Errorf("the map pinned as %s belongs to another build of lbd (remove it with lbd detach): %w", p.mapPath(name), err)
 		}
 	}
 	return pinned, nil

@@ -50,7 +50,7 @@ func (d *Datapath) reconcileHashes() (notes []string) {
 			}
 		}
 		if d.options.Backend {
-			notes = append(notes, name+" has several receive queues, of which forward: ipip may use only one per node; prefer gue")
+			notes = append(notes, name+" has several receive queues, but forward: ipip may use only one per node; prefer gue")
 		}
 	}
 	changes, err := d.upkeep.hashes.apply(want)

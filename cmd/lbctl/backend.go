@@ -128,7 +128,7 @@ or override its weight on all nodes without changing the configuration (--overri
 	}
 	cmd.Flags().IntVar(&w, "weight", 1, "share of the requests, 0 to 1000, relative to the pool's other backends")
 	cmd.Flags().BoolVar(&backup, "backup", false, "use the backend only if no other is up")
-	cmd.Flags().StringVar(&override, "override-weight", "", "weight that replaces the configured one, or none to remove it")
+	cmd.Flags().StringVar(&override, "override-weight", "", "weight that overrides the configured one, or none to remove the override")
 	confirmFlags(cmd, &a)
 	c.nodeFlag(cmd, &node, "limit --override-weight to the node with this `name`")
 	cmd.MarkFlagsOneRequired("weight", "backup", "override-weight")

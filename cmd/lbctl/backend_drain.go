@@ -18,12 +18,12 @@ those of sticky sessions. If a worker or a node does not respond, the command na
 after 5 seconds and exits with code 4. Unreachable nodes cause a warning; they apply
 the drain when they are back.
 
-Sticky sessions continue for the pool's sticky.drain_timeout, then their clients get
-other backends. After that, requests in progress can finish until drain.timeout; then
-the rest is aborted. The drain survives restarts and reloads, and ends when the backend
+Sticky sessions continue for the pool's sticky.drain_timeout, then their clients move to
+other backends. After that, requests in progress can finish until drain.timeout; any that
+remain are aborted. The drain survives restarts and reloads, and ends when the backend
 is removed.
 
-The drain of the last usable backend of a pool needs --force, unless a fallback or
+Draining the last usable backend of a pool needs --force, unless a fallback or
 another pool of a split takes its traffic.`
 
 const nodeFlagHelp = "limit the change to the node with this `name`"

@@ -33,13 +33,13 @@ type backupWritten struct {
 func (c *ctl) backup() *cobra.Command {
 	var passphraseFile string
 	cmd := &cobra.Command{Use: "backup FILE", Short: "Write the state of the cluster to an encrypted file", Args: cobra.ExactArgs(1),
-		Long: `Write the state of the cluster to a file, encrypted with a passphrase: the listeners,
-routes, pools and services with their certificates, keys, lists and pages, the overrides
-of backends that apply to all nodes, the drains
-of this node's listeners, and the certificates and accounts that lbd obtained by ACME.
+		Long: `Write the state of the cluster to a file that is encrypted with a passphrase. The backup
+holds the listeners, routes, pools and services with their certificates, keys, lists and
+pages; the backend overrides that apply to all nodes; this node's listener drains; and
+the certificates and accounts that lbd obtained by ACME.
 
-The file has the format of age(1). It does not have the configuration file of a node,
-the files that its other settings name, and the cluster key.`,
+The file is in age(1) format. It does not include the node's configuration file, the
+files that the node's own settings refer to, or the cluster key.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			passphrase, err := c.passphrase(cmd.Context(), passphraseFile, true)
 			if err != nil {
@@ -58,7 +58,7 @@ the files that its other settings name, and the cluster key.`,
 			if err := renameio.WriteFile(args[0], text, 0o600, renameio.WithStaticPermissions(0o600)); err != nil {
 				return fmt.Errorf("write the backup: %w", err)
 			}
-			return c.printResult(backupWritten{args[0], len(text)}, args[0], "%s has the state of the cluster, %d bytes", args[0], len(text))
+			return c.printResult(backupWritten{args[0], len(text)}, args[0], "%s holds the state of the cluster, %d bytes", args[0], len(text))
 		}}
 	passphraseFlag(cmd, &passphraseFile)
 	return cmd
@@ -67,11 +67,11 @@ the files that its other settings name, and the cluster key.`,
 func (c *ctl) restore() *cobra.Command {
 	var passphraseFile string
 	var a api.ChangeOptions
-	cmd := &cobra.Command{Use: "restore FILE", Short: "Replace the state of the cluster by a backup", Args: cobra.ExactArgs(1),
-		Long: `Replace the state of the cluster by a backup. The key and the nodes of the cluster may
-be new. The first node on which this command runs shares the listeners, routes, pools,
-services, overrides of backends and ACME certificates. Drains of listeners apply only to
-the nodes on which it runs.
+	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore the state of the cluster from a backup", Args: cobra.ExactArgs(1),
+		Long: `Restore the state of the cluster from a backup. The cluster may have a new key and new
+nodes. The first node on which you run this command shares the listeners, routes, pools,
+services, backend overrides and ACME certificates with the others. Listener drains are
+restored only on the nodes where you run it.
 
 lbd checks the whole backup before it changes anything.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -112,7 +112,7 @@ func (c *ctl) passphrase(ctx context.Context, file string, fresh bool) (string, 
 		return checkPassphrase(strings.TrimRight(string(text), "\r\n"))
 	}
 	if !c.terminal(c.in) {
-		return "", usage{errors.New("stdin is no terminal: name the passphrase with --passphrase-file")}
+		return "", usage{errors.New("stdin is not a terminal: pass the passphrase with --passphrase-file")}
 	}
 	return c.typeSecret(ctx, "passphrase", fresh, checkPassphrase)
 }
@@ -163,7 +163,7 @@ func readBackup(file string) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case len(text) > maxBackup:
-		return nil, fmt.Errorf("%s has more than %d bytes, so it is no backup of lbctl", file, maxBackup)
+		return nil, fmt.Errorf("%s is larger than %d bytes, so it is not an lbctl backup", file, maxBackup)
 	case !bytes.HasPrefix(text, []byte("age-encryption.org/v1\n")):
 		return nil, fmt.Errorf("%s is not a backup: `lbctl cluster backup` writes one", file)
 	}
@@ -188,7 +188,7 @@ func openBackup(sealed []byte, passphrase string) (b admin.Backup, err error) {
 		return b, fmt.Errorf("the file is damaged: %w", err)
 	}
 	if err := json.Unmarshal(text, &b); err != nil {
-		return b, fmt.Errorf("the file has other content than a backup: %w", err)
+		return b, fmt.Errorf("the file does not contain a backup: %w", err)
 	}
 	return b, nil
 }

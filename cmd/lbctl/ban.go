@@ -19,25 +19,25 @@ func (c *ctl) banAdd() *cobra.Command {
 	var b api.BanCommand
 	cmd := &cobra.Command{Use: "add NETWORK", Short: "Ban an address or a network on all nodes", Args: cobra.ExactArgs(1),
 		Long: `Ban an address or a network from all listeners and services of all nodes, and close
-its connections. The ban needs no quorum, and survives restarts. A second command for
-the same network replaces the time and the reason.
+its connections. The ban needs no quorum, and survives restarts. Banning the same
+network again replaces the duration and the reason.
 
 When the command returns, every node with the result "done" enforces the ban. If a
 node is unreachable or fails, the exit code is 8.
 
-A ban must not contain a node, a backend or a trusted proxy, nor lie within
-protect.allow. The networks of protect.allow within it stay permitted.`,
+A ban must not cover a node, a backend or a trusted proxy, and must not lie within
+protect.allow. Networks in protect.allow that lie within the ban stay permitted.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b.Network = args[0]
 			return c.sendBan(cmd, b)
 		}}
 	cmd.Flags().StringVar(&b.For, "for", "1h", "`duration` of the ban, at most 720h")
-	cmd.Flags().StringVar(&b.Reason, "reason", "", "`text` for ban list and explain")
+	cmd.Flags().StringVar(&b.Reason, "reason", "", "`text` that ban list and explain show as the reason")
 	return cmd
 }
 
 func (c *ctl) banRemove() *cobra.Command {
-	return &cobra.Command{Use: "remove NETWORK", Short: "End the ban of an address or a network on all nodes", Args: cobra.ExactArgs(1),
+	return &cobra.Command{Use: "remove NETWORK", Short: "Lift the ban on an address or a network on all nodes", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.sendBan(cmd, api.BanCommand{Network: args[0], Remove: true})
 		}}

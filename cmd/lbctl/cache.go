@@ -43,7 +43,7 @@ restarts of workers.`
 
 func writeCache(w io.Writer, s admin.Cache, wide bool) error {
 	if s.Memory == 0 {
-		_, err := fmt.Fprintln(w, "No route has the filter cache.")
+		_, err := fmt.Fprintln(w, "No route uses the cache filter.")
 		return err
 	}
 	fmt.Fprintf(w, "memory %s of %s  %s  evicted %d (%s)\n", size(s.Used), size(s.Memory), words.Plural(int(s.Objects), "response"), s.EvictedObjects, size(s.EvictedBytes))
@@ -114,11 +114,11 @@ Surrogate-Key, Cache-Tag, xkey and Cache-Groups.
 		}}
 	f := cmd.Flags()
 	f.StringVar(&p.Tag, "tag", "", "remove responses with this tag")
-	f.StringVar(&p.URL, "url", "", "remove all responses of this URL")
-	f.StringVar(&p.Prefix, "prefix", "", "remove responses of URLs that begin with this text")
-	f.StringVar(&p.Host, "host", "", "remove responses of this host")
+	f.StringVar(&p.URL, "url", "", "remove all responses for this URL")
+	f.StringVar(&p.Prefix, "prefix", "", "remove responses whose URL begins with this prefix")
+	f.StringVar(&p.Host, "host", "", "remove responses for this host")
 	f.BoolVar(&p.All, "all", false, "remove all responses")
-	f.BoolVar(&p.Soft, "soft", false, "keep the responses as stale ones, for stale.revalidate and stale.error")
+	f.BoolVar(&p.Soft, "soft", false, "mark the responses stale instead of removing them, so stale.revalidate and stale.error still apply")
 	f.BoolVar(&p.Local, "local", false, "remove responses on this node only")
 	return cmd
 }

@@ -13,10 +13,10 @@ import (
 )
 
 func (c *ctl) cacheShow() *cobra.Command {
-	return c.cacheRequest("show URL", "List the stored responses of a URL",
-		`List the stored responses of a URL on this node: one for each combination of the
+	return c.cacheRequest("show URL", "List the stored responses for a URL",
+		`List the responses that this node stores for a URL: one for each combination of the
 request headers in VARY. HITS counts requests up to 3, and decreases when the
-response survives an eviction. STORED is the part of the body that the cache has.
+response survives an eviction. STORED shows how much of the body is in the cache.
 The exit code is 5 if nothing is stored.`,
 		func(e admin.CacheExplanation, url string) error {
 			if len(e.Stored) == 0 {

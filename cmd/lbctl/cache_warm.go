@@ -54,11 +54,11 @@ Without arguments, lbctl reads the URLs from stdin, one per line. It follows no
 redirects. Responses that vary are stored for the given headers only: browsers send
 --header 'accept-encoding=gzip, deflate, br, zstd'.
 
-The exit code is 1 if a URL got no complete response or a status from 400 on.`,
+The exit code is 1 if a URL got an incomplete response or a status of 400 or above.`,
 		Example: "  curl -s https://shop.example/sitemap.txt | lbctl cache warm"}
 	f := cmd.Flags()
-	f.IntVar(&parallel, "parallel", 8, "number of requests at the same time, 1 to 256")
-	f.DurationVar(&w.timeout, "timeout", 30*time.Second, "time limit of each request")
+	f.IntVar(&parallel, "parallel", 8, "number of concurrent requests, 1 to 256")
+	f.DurationVar(&w.timeout, "timeout", 30*time.Second, "timeout for each request")
 	f.StringArrayVarP(&headers, "header", "H", nil, "request header as NAME=VALUE; may be repeated")
 	f.StringVar(&w.name, "listener", "", "listener that receives the requests (default: selected by scheme and port)")
 	cmd.RegisterFlagCompletionFunc("listener", c.completeListener)
@@ -138,7 +138,7 @@ func (w *warmer) request(ctx context.Context, text string) warmed {
 func (w *warmer) get(ctx context.Context, out *warmed) error {
 	u, err := url.Parse(out.URL)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return errors.New("no URL such as http://shop.example/cart")
+		return errors.New("not a URL such as http://shop.example/cart")
 	}
 	l, err := w.listenerFor(u)
 	if err != nil {

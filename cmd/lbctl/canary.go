@@ -11,13 +11,13 @@ import (
 )
 
 func (c *ctl) canary() *cobra.Command {
-	return noun("canary", "Show and control the canaries of routes with promote, on all nodes",
-		list(c, "List canaries with their results beside those of the stable pools", func(s admin.Status) (any, *table) { return s.Canaries, canaryTable(s.Canaries) }),
-		c.canaryCommand("pause", "Keep the share of a canary, unless it exceeds a limit", "is paused"),
-		c.canaryCommand("resume", "Continue the steps of a paused canary", "continues its steps"),
+	return noun("canary", "Show and control the canaries of routes that use promote, on all nodes",
+		list(c, "List canaries and compare their results with the stable pools", func(s admin.Status) (any, *table) { return s.Canaries, canaryTable(s.Canaries) }),
+		c.canaryCommand("pause", "Hold a canary at its current share; exceeding a limit still rolls it back", "is paused"),
+		c.canaryCommand("resume", "Resume a paused canary", "continues its steps"),
 		c.canaryCommand("promote", "Send all requests to a canary now", "gets all requests"),
 		c.canaryCommand("rollback", "Send all requests to the stable pool, or confirm an automatic rollback", "gets no requests"),
-		c.canaryCommand("restart", "Begin again with the weights of the split", "begins with its first step"))
+		c.canaryCommand("restart", "Restart a canary from the weights in its split", "begins with its first step"))
 }
 
 func (c *ctl) canaryCommand(action, short, result string) *cobra.Command {

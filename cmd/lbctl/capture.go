@@ -64,7 +64,7 @@ VIP is included. A node runs one capture at a time, limited by --packets and
 
 func captureSaid(done admin.CaptureResult, interrupted bool) string {
 	if interrupted {
-		return "interrupted: the file has the packets captured so far"
+		return "interrupted: the file holds the packets captured so far"
 	}
 	text := words.Plural(int(done.Packets), "packet")
 	if done.Lost > 0 {

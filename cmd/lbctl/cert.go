@@ -109,7 +109,7 @@ func (c *ctl) explainCert(x api.Certificate) error {
 			next = r.Next.UTC().Format(time.DateTime)
 		}
 		if !r.Issued {
-			lines = append(lines, "the CA has not issued it yet, so clients get an earlier certificate of their domain, or a self-signed one")
+			lines = append(lines, "the CA has not issued it yet, so clients get an earlier certificate for the domain, or a self-signed one")
 		}
 		lines = append(lines, fmt.Sprintf("node %s orders the next one from %s: %s, %s", r.Node, r.CA, next, r.Reason))
 		if r.Error != "" {
@@ -141,7 +141,7 @@ a domain, usually to five in a week.`,
 			if err := c.client().RenewCertificate(ctx, o, api.ChangeOptions{}); err != nil {
 				return err
 			}
-			return c.printResult(o, o.Name, "the order of a certificate for %s begins", o.Name)
+			return c.printResult(o, o.Name, "ordering a certificate for %s", o.Name)
 		}}
 }
 

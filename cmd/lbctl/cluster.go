@@ -24,7 +24,7 @@ type keyChanged struct {
 }
 
 func (c *ctl) cluster() *cobra.Command {
-	key := noun("key", "Show and rotate the key that nodes authenticate each other with", c.keyList(), c.keyAdd(), c.keyCommand("use", "Sign with another key, which every node must have", "nodes without this key"),
+	key := noun("key", "Show and rotate the key that nodes authenticate each other with", c.keyList(), c.keyAdd(), c.keyCommand("use", "Switch to signing with another key, which every node must already have", "nodes without this key"),
 		c.keyCommand("remove", "Remove a key that no node signs with", "nodes that still sign with this key"), &cobra.Command{
 			Use: "new", Short: "Generate a key for cluster.key_file", Args: cobra.NoArgs,
 			Long: `Generate a key for cluster.key_file and print it: 32 random bytes in hex. During a
@@ -40,8 +40,8 @@ rotation the file has two lines. The node signs with the first key and accepts b
 
 func (c *ctl) recoverStore() *cobra.Command {
 	return &cobra.Command{Use: "recover", Short: "Make edits possible again after most voters are lost", Args: cobra.NoArgs,
-		Long: `Replace the store of the shared configuration, which has no quorum, by a new one
-whose only voter is this node. The other nodes join it, also those that return later.
+		Long: `Replace the store of the shared configuration after it has lost its quorum. This node
+becomes the only voter of a new store. The other nodes join it, even if they return later.
 
 Run it on one node, and only if the missing voters are down. If they are merely cut
 off from this node and accept edits, those edits can be lost.`,

@@ -29,9 +29,9 @@ func (c *ctl) config() *cobra.Command {
 func (c *ctl) configShow() *cobra.Command {
 	return &cobra.Command{
 		Use: "show [GENERATION]", Short: "Print the configuration of listeners, routes, pools and services", Args: cobra.MaximumNArgs(1),
-		Long: `Print the text with listeners, routes, pools and services. In a cluster that is the
-newest generation of the store, which --if-match compares. Without a quorum, it is the
-one that this node runs, with a warning.`,
+		Long: `Print the listeners, routes, pools and services as YAML. In a cluster, this is the newest
+generation in the store, the one that --if-match is compared with. Without a quorum,
+lbctl prints a warning and the generation that this node runs.`,
 		ValidArgsFunction: c.completeGeneration,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
@@ -103,11 +103,11 @@ configuration stays unchanged. If the configuration file owns these objects, edi
 the file and run lbctl config reload instead. FILE can be the whole file of this
 node; its other settings take effect with the next reload.
 
-lbctl reads the certificates, lists and pages that the file names, with your rights,
-and sends them to all nodes. It looks for a relative name beside FILE, then beside the
-file of the node, except over ssh. The shared configuration keeps its content of a file
-that is missing here. Any other file replaces the shared one; if it is an older
-certificate or revocation list, the command fails.
+lbctl reads the certificates, lists and pages that the file refers to, with your
+permissions, and sends them to all nodes. It looks for a relative name beside FILE, then
+beside the node's configuration file (except over ssh). If a file is missing here, the
+shared configuration keeps its own copy. Otherwise your file replaces that copy; the
+command fails if yours is an older certificate or revocation list.
 
 With --confirm 60s, lbd reverts the change after that time unless you run lbctl
 config confirm. A change that cuts off your access is therefore undone, even if
@@ -245,11 +245,11 @@ func (c *ctl) configConfirm() *cobra.Command {
 
 func (c *ctl) configReload() *cobra.Command {
 	return c.plainChange("reload", "Reload the configuration file, like SIGHUP",
-		`Reload the configuration file, and wait until it is in force. If a key needs new
-processes, lbd replaces its own and the workers, as in an upgrade. If a part of the
-file cannot take effect, the command fails and changes nothing. A certificate or list
-that has gone bad keeps its previous content; other changes then apply, and the exit
-code is 8.`, "preparing the configuration in the workers",
+		`Reload the configuration file, and wait until it has taken effect. If a changed key
+needs new processes, lbd replaces itself and the workers, as in an upgrade. If any part
+of the file cannot take effect, the command fails and changes nothing. If a certificate
+or list has become invalid, lbd keeps its previous content and applies the other
+changes, and the exit code is 8.`, "preparing the configuration in the workers",
 		func(api *admin.Client, cmd *cobra.Command, a api.ChangeOptions) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
@@ -262,13 +262,13 @@ func (c *ctl) configAdopt() *cobra.Command {
 	cmd := &cobra.Command{Use: "adopt", Short: "Move listeners, routes, pools and services from the file to lbctl", Args: cobra.NoArgs,
 		Long: `Copy listeners, routes, pools, services, acme and protect from the configuration file, with
 the contents of their certificates, lists and pages, to a shared configuration in
-data_dir, which lbctl edits from then on. The file keeps the settings
-of the node; a reload fails while objects in it differ from the shared ones.
+data_dir, which lbctl edits from then on. The file keeps the node's own settings.
+A reload fails if the file still has objects that differ from the shared ones.
 lbctl config release reverses this for one node.
 
-In a cluster, one command switches all nodes to the objects of this node's file, and
-starts the store that orders their edits. If the cluster has one already, they
-use that one, unless all nodes have released it.`}
+In a cluster, one command switches all nodes to the objects in this node's file, and
+starts the store (etcd) that puts edits in order. If the cluster already has a shared
+configuration, the nodes use that instead, unless all of them have released it.`}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {
 			ctx, cancel := withTimeout(cmd)

@@ -21,10 +21,10 @@ import (
 func (c *ctl) configPut() *cobra.Command {
 	var a api.ChangeOptions
 	return confirmFlags(&cobra.Command{Use: "put NAME[=PATH]...", Short: "Replace certificates, lists or pages on all nodes", Args: cobra.MinimumNArgs(1),
-		Long: `Replace the contents of files that the shared configuration names, on all nodes and in
-one generation. NAME is the file or the directory of certificates as the configuration
-writes it. lbctl reads it with your rights, from PATH if there is one. Pass a new
-certificate together with its key. After an error, no file has changed.`,
+		Long: `Replace the contents of files that the shared configuration refers to, on all nodes and
+in one generation. NAME is the file or certificate directory exactly as written in the
+configuration. lbctl reads it with your permissions, from PATH if you give one. Pass a
+new certificate together with its key. If the command fails, no file has changed.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r := fileReader{files: map[string]api.File{}}
 			for _, arg := range args {
@@ -71,7 +71,7 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	r := fileReader{files: map[string]api.File{}}
 	for _, name := range named.Names {
 		if !written()[name] {
-			c.printError("lbctl: the node asks for %q, which %s does not name, so it is not sent; if a variable has that name, set it here too", name, file)
+			c.printError("lbctl: the node asks for %q, but %s does not refer to that file, so it is not sent; if the name comes from a variable, set the variable here too", name, file)
 			continue
 		}
 		switch err := r.read(name, locate(name, filepath.Dir(file), named.Directory)); {
@@ -101,7 +101,7 @@ func locate(name, applied, node string) string {
 	return filepath.Join(applied, name)
 }
 
-var errTooLarge = fmt.Errorf("the files have more than %d MiB together", api.MaxSharedBytes>>20)
+var errTooLarge = fmt.Errorf("the files total more than %d MiB", api.MaxSharedBytes>>20)
 
 // fileReader collects files up to api.MaxSharedBytes.
 type fileReader struct {

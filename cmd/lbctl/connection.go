@@ -12,14 +12,14 @@ import (
 )
 
 func (c *ctl) connection() *cobra.Command {
-	return noun("connection", "List and close the connections of clients", c.connectionList(), c.connectionClose())
+	return noun("connection", "List and close client connections", c.connectionList(), c.connectionClose())
 }
 
 func (c *ctl) connectionList() *cobra.Command {
-	cmd := c.coverCluster(&cobra.Command{Use: "list", Short: "List the connections of clients, those with the oldest requests first", Args: cobra.NoArgs,
-		Long: `List the connections that the workers of all nodes have, including draining workers.
-Each line has the oldest request that the flags select, and STATE is the event that
-this request waits for. The flows of L4 services pass no worker, and are not listed.`,
+	cmd := c.coverCluster(&cobra.Command{Use: "list", Short: "List client connections, oldest request first", Args: cobra.NoArgs,
+		Long: `List the client connections in the workers of all nodes, including draining workers.
+Each line shows the oldest request that matches the flags, and STATE is what that
+request is waiting for. Flows of L4 services bypass the workers, so they are not listed.`,
 		Example: `  lbctl connection list --client 203.0.113.0/24
   lbctl connection list --route cart --request-age 30s`})
 	selector := c.connectionFlags(cmd)
@@ -39,7 +39,7 @@ this request waits for. The flows of L4 services pass no worker, and are not lis
 			return err
 		}
 		if found.Matched > len(found.List) {
-			c.printError("these are %d of %d connections; select fewer, or raise --limit", len(found.List), found.Matched)
+			c.printError("showing %d of %d connections; narrow the selection, or raise --limit", len(found.List), found.Matched)
 		}
 		if found.Unanswered != nil {
 			c.printError("warning: the result lacks these workers, which did not respond: %s", words.SomeOf(found.Unanswered))
@@ -50,10 +50,10 @@ this request waits for. The flows of L4 services pass no worker, and are not lis
 }
 
 func (c *ctl) connectionClose() *cobra.Command {
-	cmd := &cobra.Command{Use: "close", Short: "Close the selected connections of clients at once", Args: cobra.NoArgs,
-		Long: `Close the connections that lbctl connection list shows with the same flags. At least
-one flag must select them. All requests of these connections end, with the reason
-operator_closed; with HTTP/2 and HTTP/3 also those that the flags do not select.
+	cmd := &cobra.Command{Use: "close", Short: "Close the selected client connections immediately", Args: cobra.NoArgs,
+		Long: `Close the connections that lbctl connection list shows with the same flags. You must
+give at least one flag that selects connections. All their requests end with the reason
+operator_closed, including HTTP/2 and HTTP/3 requests that do not match the flags.
 Clients can connect again.`,
 		Example: `  lbctl connection close --client 203.0.113.66
   lbctl connection close --backend shop/10.0.1.1:8080 --request-age 5m`}

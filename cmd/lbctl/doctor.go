@@ -51,9 +51,9 @@ func diagnosis(found []doctor.Finding) error {
 	}
 	switch {
 	case lacks > 0:
-		return missing{fmt.Errorf("%s; see the column FIX", words.Plural(failed, "check")+" failed")}
+		return missing{fmt.Errorf("%s; see the FIX column", words.Plural(failed, "check")+" failed")}
 	case failed > 0:
-		return fmt.Errorf("%s; see the column FIX", words.Plural(failed, "check")+" failed")
+		return fmt.Errorf("%s; see the FIX column", words.Plural(failed, "check")+" failed")
 	}
 	return nil
 }

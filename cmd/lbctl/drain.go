@@ -64,7 +64,7 @@ func (c *ctl) drain(d drainable) *cobra.Command {
 	cmd.Long = d.long
 	until := cmp.Or(d.until, "the "+d.noun+" "+d.empty)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until "+until+"; exit with code 4 after --timeout")
-	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit of --wait")
+	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "timeout for --wait")
 	ifMatchFlag(cmd, &a)
 	if d.forcible {
 		forceFlag(cmd, &a)

@@ -18,7 +18,7 @@ func (c *ctl) events() *cobra.Command {
 	cmd := &cobra.Command{Use: "events", Short: "List events, such as problems, ejections, drains and reloads, with their reasons", Args: cobra.NoArgs}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print the new events of this node until interrupted")
 	cmd.Flags().IntVarP(&last, "last", "n", 50, "number of past events to print")
-	cmd.Flags().BoolVar(&all, "all", false, "include the epochs, which follow each change of the cluster's members")
+	cmd.Flags().BoolVar(&all, "all", false, "include epoch events, which follow each change of cluster membership")
 	isHidden := func(e lb.Event) bool { return !all && api.IsRoutine(e) }
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := withTimeout(cmd)

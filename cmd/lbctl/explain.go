@@ -34,8 +34,8 @@ connection ID, show its node, socket and worker.
 For a flow, the node runs its XDP program on a made-up first packet, so the result
 includes blocks and limits. The command sends no traffic and changes no counter.
 
-With -c, show how a file would route a URL. That needs no running daemon, but the
-program lbd, beside lbctl or in PATH. The result has no backends and no packets.`,
+With -c, show how a file would route a URL. This needs no running daemon, but the lbd
+binary must be beside lbctl or in PATH. The result shows no backends and no packet path.`,
 		Example: `  lbctl explain http://shop.example/cart --header x-canary=1
   lbctl explain -c new.yaml -X DELETE http://shop.example/admin.json
   lbctl explain tls://imap.example:993
@@ -94,7 +94,7 @@ func explainFile(ctx context.Context, file string, q admin.ExplainRequest) (e ad
 	lbd, err := exec.LookPath(filepath.Join(filepath.Dir(self), "lbd"))
 	if err != nil {
 		if lbd, err = exec.LookPath("lbd"); err != nil {
-			return e, errors.New("-c needs the program lbd, beside lbctl or in PATH; it runs on Linux")
+			return e, errors.New("-c needs the lbd binary, beside lbctl or in PATH; lbd runs only on Linux")
 		}
 	}
 	question, err := json.Marshal(q)

@@ -26,12 +26,12 @@ func confirmFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 
 // forceFlag adds the flag --force to a command that lbd refuses if it does harm.
 func forceFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
-	cmd.Flags().BoolVar(&a.Force, "force", false, "make the change although lbd knows that it makes requests fail")
+	cmd.Flags().BoolVar(&a.Force, "force", false, "make the change even if lbd expects it to make requests fail")
 	return cmd
 }
 
 // requestFlag adds the flag --request-id to a command that edits the document.
 func requestFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
-	cmd.Flags().StringVar(&a.Request, "request-id", "", "in a cluster, make the change at most once, however often it is sent with this ID")
+	cmd.Flags().StringVar(&a.Request, "request-id", "", "in a cluster, apply the change at most once, even if it is sent again with this ID")
 	return cmd
 }

@@ -120,6 +120,6 @@ var handoverReasons = map[string]string{
 	"closed":            "closed by the client or the backend, or idle",
 	"lost":              "the new worker did not reply",
 	stats.EndedDeadline: "still open at the end of drain.linger or drain.timeout",
-	stats.EndedEvicted:  "the worker had to end early; lbctl events has the reason",
+	stats.EndedEvicted:  "the worker had to exit early; lbctl events shows the reason",
 	stats.EndedExit:     "the old worker crashed or was killed",
 }

@@ -10,7 +10,7 @@ func TestTheManualIsThatOfTheCommands(t *testing.T) {
 	about := manual.About{Name: "lbctl", Section: "1", Sections: []manual.Section{
 		{Head: "Exit status", Terms: [][2]string{
 			{"0", "success"}, {"1", "general error"}, {"2", "invalid command line"}, {"3", "invalid configuration"},
-			{"4", "time limit of --wait exceeded, a worker has not confirmed an operator override, or the outcome of a change is unknown"},
+			{"4", "--wait timed out, a worker has not confirmed an operator override, or the outcome of a change is unknown"},
 			{"5", "object not found, or conflict with the current state"}, {"6", "missing privilege or kernel feature"},
 			{"7", "no response from lbd"},
 			{"8", "degraded: lbd has a problem that an operator can fix, or a node has not completed a purge or applied a committed change"},

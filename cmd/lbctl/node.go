@@ -37,8 +37,8 @@ is down, which a restart of lbd would not repair.`,
 func (c *ctl) nodeList() *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{Use: "list", Short: "List the nodes of the cluster", Args: cobra.NoArgs,
-		Long: `List the nodes of the cluster. SHARE is a node's part of the new connections to VIPs.
-It follows from node.weight, which is the number of worker threads by default. SYNC
+		Long: `List the nodes of the cluster. SHARE is the fraction of new VIP connections that a node
+gets. It depends on node.weight, which defaults to the number of worker threads. SYNC
 says whether the node has the same configuration and forwarding table as this one.`}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every second until interrupted")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -144,7 +144,7 @@ drains and purges no longer report it. Use it only if that node serves no traffi
 	}
 	cmd.Flags().BoolVar(&o.Dead, "dead", false, "remove the unreachable node NAME, and keep this one running")
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until lbd has exited; exit with code 4 after --timeout")
-	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit of --wait")
+	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "timeout for --wait")
 	ifMatchFlag(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 {

@@ -28,7 +28,7 @@ type passwordHash struct {
 func (c *ctl) password() *cobra.Command {
 	var cost int
 	cmd := &cobra.Command{Use: "password", Short: "Print the bcrypt hash of a password, for basic_auth", Args: cobra.NoArgs,
-		Long: `Print the bcrypt hash of a password, as the filter basic_auth stores it:
+		Long: `Print the bcrypt hash of a password, in the form that the basic_auth filter expects:
 
   filters: [basic_auth: { users: { alice: "$2a$10$..." } }]
 

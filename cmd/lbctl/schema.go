@@ -26,9 +26,9 @@ func (c *ctl) schema() *cobra.Command {
 	}
 	slices.Sort(names)
 	return &cobra.Command{
-		Use: "schema [NAME]", Short: "Print the JSON Schema of the output of -o json, or the OpenAPI description", Args: cobra.MaximumNArgs(1),
-		Long: `Print the JSON Schema (2020-12) of the output of -o json: of one command, or of
-all of them without a name. A version of the API only ever gains fields.
+		Use: "schema [NAME]", Short: "Print the JSON Schema for -o json, or the OpenAPI description", Args: cobra.MaximumNArgs(1),
+		Long: `Print the JSON Schema (2020-12) for the -o json output of the named command, or of all
+commands if you give no name. Within one API version, fields are only ever added.
 lbctl schema openapi prints the OpenAPI description of the running lbd.`,
 		ValidArgsFunction: cobra.FixedCompletions(names, cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -25,8 +25,8 @@ func (c *ctl) status() *cobra.Command {
 pools, and the state of the nodes. Problems come last, each with its fix. The exit
 code is 8 if there is a problem that an operator can fix.
 
-In a cluster, the counters are the sums of all nodes, and a problem names the nodes
-that have it. Further symptoms of the same fault follow it, after "also".`,
+In a cluster, the counters are summed over all nodes, and each problem names the nodes
+that it affects. Further symptoms of the same fault are listed under it, after "also".`,
 		Args: cobra.NoArgs,
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every second until interrupted")

@@ -12,17 +12,17 @@ func (c *ctl) topClients() *cobra.Command {
 	var by string
 	var limit int
 	cmd := &cobra.Command{
-		Use: "clients", Short: "Show the heaviest addresses and networks of the last minutes", Args: cobra.NoArgs,
+		Use: "clients", Short: "Show the busiest client addresses and networks in the last few minutes", Args: cobra.NoArgs,
 		Long: `Show the clients with the most requests, errors or bytes in the last two to three
 minutes: IPv4 addresses and IPv6 /64, then IPv4 /24 and IPv6 /48. Behind a trusted
 proxy, the client is the address that the proxy reports.
 
---by errors sorts by the column 4XX+5XX. A request counts at its end, and a
-connection of a TCP listener is one request. L4 services do not count. The workers
-count in fixed memory, so among many clients the numbers are lower bounds.`,
+--by errors sorts by the 4XX+5XX column. A request is counted when it ends, and a
+connection to a TCP listener counts as one request. L4 services are not counted. The
+workers count in fixed memory, so with many clients the numbers are lower bounds.`,
 	}
 	cmd.Flags().StringVar(&by, "by", "requests", "sort by requests, errors or bytes")
-	cmd.Flags().IntVar(&limit, "limit", 10, fmt.Sprint("rows of each table, at most ", stats.TopClients))
+	cmd.Flags().IntVar(&limit, "limit", 10, fmt.Sprint("rows in each table, at most ", stats.TopClients))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if stats.ClientOrders[by] == nil {
 			return usage{fmt.Errorf("--by %s: use requests, errors or bytes", by)}

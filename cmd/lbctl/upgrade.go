@@ -22,15 +22,15 @@ func (c *ctl) upgrade() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upgrade", Short: "Replace the workers and lbd with a new binary", Args: cobra.NoArgs,
 		Long: `Start new workers, hand them the listeners and drain the old workers. Open connections
-move to the new workers where possible. The others stay in the old workers until they
+move to the new workers where possible. The rest stay in the old workers until they
 end, for drain.linger at most. If the new workers are not ready in time, the old ones
 keep serving and the command reports the reason.
 
-The command returns when the new supervisor runs and the other nodes of its cluster see
-the node serve, so that you can upgrade the next one.
+The command returns once the new supervisor is running and the other nodes see this
+node as serving, so you can then upgrade the next node.
 
-With --wait, the command ends with the numbers of connections that moved, linger or
-ended. It does not wait for the end of those that linger.
+With --wait, the command finally prints how many connections moved, are lingering or
+ended. It does not wait for lingering connections to end.
 
 The binary runs as lbd's user. Therefore the file, its parent directories and any
 links in the path must belong to root or to that user, and other users must not
@@ -38,7 +38,7 @@ have write permission.`,
 	}
 	cmd.Flags().StringVar(&o.Binary, "binary", "", "path of the new lbd (default: the path of the running lbd)")
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until no more connections are about to move; exit with code 4 after --timeout")
-	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "time limit for the new supervisor, and for --wait")
+	cmd.Flags().DurationVar(&limit, "timeout", 2*time.Minute, "timeout for the new supervisor to start, and for --wait")
 	cmd.MarkFlagFilename("binary")
 	ifMatchFlag(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

@@ -19,12 +19,12 @@ const shownFailures = 20
 func (c *ctl) why() *cobra.Command {
 	cmd := noun("why", "List the last failed requests with their errors, or explain a backend", c.whyBackend(), c.whyListener(), c.whyRoute())
 	cmd.Long = `List the last failures of all nodes, newest first: errors, rejections such as 404 and
-429, attempts that were retried, malformed requests, and TLS handshakes. Each has its
-client and path, and the text of its error or its gRPC status. Queries are omitted.
+429, attempts that were retried, malformed requests, and TLS handshakes. Each line shows
+the client, the path without its query, and the error text or gRPC status.
 
-The workers keep a few examples of each cause, so a scanner does not displace other
+The workers keep a few examples of each cause, so a scanner cannot push out other
 failures. COUNT says how often that client has sent that request. The list needs no
-access log, and begins anew with each worker.`
+access log, and starts empty when a worker starts.`
 	cmd.Example = `  lbctl why
   lbctl why route shop
   lbctl why backend shop/10.0.1.1:8080`
@@ -66,7 +66,7 @@ in lbctl route list, or its conditions as lbctl status quotes them.`}
 // listingFailures lets a command list the failed requests. If it takes an argument, it lists those for which nameOf returns that.
 // resolve returns the name of the object that an argument stands for, or "" if there is none.
 func (c *ctl) listingFailures(cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string) *cobra.Command {
-	last := cmd.Flags().UintP("last", "n", shownFailures, "number of failures to print; the causes take turns")
+	last := cmd.Flags().UintP("last", "n", shownFailures, "number of failures to print, taken from each cause in turn")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
 		defer cancel()

@@ -35,7 +35,7 @@ func (c *ctl) workerDrains() drainable {
 		long: `Move the traffic of a worker to the other workers of this node, and stop it.
 
 The other workers accept the new connections and take over open connections where
-possible. The others stay in the worker until they end, for drain.linger at most.
+possible. The rest stay in this worker until they end, for drain.linger at most.
 Then the process exits. No process replaces the worker until lbctl worker undrain
 or an upgrade. The last serving worker cannot be drained.`,
 		until:   "no more connections are about to move",

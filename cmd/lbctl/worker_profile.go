@@ -23,7 +23,7 @@ records one profile at a time.`,
 	}
 	cmd.Flags().StringVarP(&file, "write", "w", "", "output file")
 	cmd.Flags().StringVar(&r.Kind, "kind", "cpu", "cpu, heap, allocs, goroutine, block or mutex")
-	cmd.Flags().IntVar(&r.Seconds, "seconds", api.DefaultProfileSeconds, "duration of cpu, block and mutex, at most 300")
+	cmd.Flags().IntVar(&r.Seconds, "seconds", api.DefaultProfileSeconds, "duration of a cpu, block or mutex profile, at most 300")
 	cmd.MarkFlagRequired("write")
 	cmd.RegisterFlagCompletionFunc("kind", cobra.FixedCompletions(api.ProfileKinds, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -43,7 +43,7 @@ var (
 	mode    = flag.String("mode", "", "create a store, join one, resume as its member, or recover it without the other members")
 	members = flag.String("members", "", "for join: name=URL of all members, separated by commas")
 	store   = flag.String("store", "", "name of the store in its certificates")
-	tag     = flag.String("tag", "", "text for the lock file, by which a later lbd recognises these settings")
+	tag     = flag.String("tag", "", "text to write to the lock file, so that a later lbd recognises these settings")
 )
 
 func main() {
@@ -143,7 +143,7 @@ func configure() (*embed.Config, error) {
 	case "resume", "recover":
 		// Without a log, etcd would create an empty store.
 		if !wal.Exist(filepath.Join(dataDir, "member", "wal")) {
-			return nil, errors.New("the log of the member is missing in data_dir")
+			return nil, errors.New("the member's log is missing from data_dir")
 		}
 		c.ForceNewCluster = *mode == "recover"
 	default:

@@ -26,7 +26,7 @@ func bufferPages(next http.Handler) http.Handler {
 		size := p.text.Len()
 		defer held.Add(-int64(size))
 		if held.Add(int64(size)) > maxHeld {
-			http.Error(w, "too many clients read this page slowly", http.StatusServiceUnavailable)
+			http.Error(w, "too many slow clients are reading this page", http.StatusServiceUnavailable)
 			return
 		}
 		slowest := pageTime + time.Duration(size/leastPerSec)*time.Second

@@ -16,11 +16,11 @@ const (
 
 var connectionParams = []param{
 	{"client", "string", "address or network"},
-	{"route", "string", "name of the route of a request in progress"},
-	{"backend", "string", "POOL/ADDRESS or ADDRESS, of a request in progress or of a TCP connection"},
-	{"age", "duration", "least age of the connection"},
-	{"request_age", "duration", "least age of a request in progress"},
-	{"limit", "integer", "length of the list, up to " + strconv.Itoa(stats.MaxConnections)},
+	{"route", "string", "name of the route that a request in progress uses"},
+	{"backend", "string", "backend that a request in progress or a TCP connection uses, as POOL/ADDRESS or ADDRESS"},
+	{"age", "duration", "minimum age of the connection"},
+	{"request_age", "duration", "minimum age of a request in progress"},
+	{"limit", "integer", "maximum number of connections to list, up to " + strconv.Itoa(stats.MaxConnections)},
 }
 
 func (a *endpointServer) connections(c *call) (err error) {

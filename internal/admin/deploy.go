@@ -44,7 +44,7 @@ func ServeDeploy(ctx context.Context, l net.Listener, readOnly Control, o Option
 
 func notForDeploy(what string) *Error {
 	return &Error{Status: http.StatusForbidden, Code: CodeMissing, Detail: "the deploy socket does not permit " + what,
-		Hint: "it permits reading, and drains and weights of backends; for more, join the group " + Group}
+		Hint: "it permits reading, and draining and weighting backends; for anything else, join the group " + Group}
 }
 
 // deployer rejects overrides that disable a backend, which aborts requests, and those that cancel an operator's disable.

@@ -50,7 +50,7 @@ type draft struct{}
 // Parameters of changes.
 var (
 	dryRun    = param{"dry_run", "boolean", "validate and return the changes without applying them"}
-	force     = param{"force", "boolean", "make the change although lbd knows that it makes requests fail"}
+	force     = param{"force", "boolean", "make the change even if lbd expects it to make requests fail"}
 	confirm   = param{"confirm", "duration", "revert the change unless it is confirmed within this time, such as 60s"}
 	file      = param{"file", "string", "file name for error messages"}
 	requestID = param{"request_id", "string", "in a cluster, a change with this ID takes effect at most once, so it can be repeated"}
@@ -62,7 +62,7 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", statusPath, everyUser, "Status of the node: listeners, routes, backends, nodes and problems", nil, nil, Status{}, read(a.ownStatus)},
 		{"GET", "/v1/listeners", everyUser, "Listeners", nil, nil, []Listener{}, part(c, func(s Status) []Listener { return s.Listeners })},
 		{"GET", "/v1/routes", everyUser, "Routes, in the order in which they are matched", nil, nil, []Route{}, part(c, func(s Status) []Route { return s.Routes })},
-		{"GET", "/v1/canaries", everyUser, "Canaries of routes with promote", nil, nil, []api.Canary{}, part(c, func(s Status) []api.Canary { return s.Canaries })},
+		{"GET", "/v1/canaries", everyUser, "Canaries of routes that use promote", nil, nil, []api.Canary{}, part(c, func(s Status) []api.Canary { return s.Canaries })},
 		{"GET", "/v1/pools", everyUser, "Pools", nil, nil, []Pool{}, part(c, func(s Status) []Pool { return s.Pools })},
 		{"GET", "/v1/services", everyUser, "L4 services", nil, nil, []Service{}, part(c, func(s Status) []Service { return s.Services })},
 		{"GET", "/v1/nodes", everyUser, "Nodes of the cluster, as this node sees them", nil, nil, []Node{}, part(c, func(s Status) []Node { return s.Nodes })},
@@ -74,22 +74,22 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/certificates", everyUser, "Certificates with names and expiry dates", nil, nil, []api.Certificate{}, read(c.Certificates)},
 		{"GET", "/v1/crashes", operator, "The last worker crashes, with cause, output and last requests", nil, nil, []stats.Crash{}, read(c.Crashes)},
 		{"GET", "/v1/failures", operator, "The last failed requests, newest first", nil, nil, []stats.FailedRequest{}, read(c.FailedRequests)},
-		{"GET", connectionsPath, operator, "Connections of clients, those with the oldest requests first", connectionParams, nil, stats.Connections{}, a.connections},
-		{"GET", "/v1/clients", operator, "The heaviest addresses and networks of the last minutes", nil, nil, stats.Clients{}, read(c.Clients)},
+		{"GET", connectionsPath, operator, "Client connections, oldest request first", connectionParams, nil, stats.Connections{}, a.connections},
+		{"GET", "/v1/clients", operator, "The busiest client addresses and networks in the last few minutes", nil, nil, stats.Clients{}, read(c.Clients)},
 		{"GET", "/v1/bans", operator, "Bans of the cluster, by network", nil, nil, []api.Ban{}, read(c.Bans)},
 		{"GET", "/v1/version", everyUser, "Version of the running lbd", nil, nil, Version{}, part(c, func(s Status) Version { return thisVersion(s.Version) })},
 		{"GET", "/v1/events", everyUser, "Events after a sequence number; with Accept: text/event-stream, a stream of new events", []param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []lb.Event{}, a.events},
-		{"GET", "/v1/cache", everyUser, "Memory, hit ratios and reasons of the HTTP cache", nil, nil, Cache{}, read(c.Cache)},
+		{"GET", "/v1/cache", everyUser, "Memory use and hit ratios of the HTTP cache, and reasons why responses were not stored", nil, nil, Cache{}, read(c.Cache)},
 		{"POST", "/v1/cache/explain", operator, "Explanation of what a request would get from the HTTP cache, with the stored responses of its URL; sends no traffic", nil, ExplainRequest{}, CacheExplanation{}, order(c.ExplainCache)},
 		{"POST", "/v1/explain", everyUser, "Explanation of how a flow or a request is routed; sends no traffic", nil, ExplainRequest{}, Explanation{}, order(c.Explain)},
-		{"POST", "/v1/capture", operator, "Packets of the fast path with their verdicts, as pcapng, limited in number and time", nil, CaptureRequest{}, pcapng{}, a.capture},
+		{"POST", "/v1/capture", operator, "Packets in the fast path with their verdicts, as pcapng, limited in number and duration", nil, CaptureRequest{}, pcapng{}, a.capture},
 		{"POST", "/v1/workers/profile", operator, "Profile of a worker, for go tool pprof", nil, api.ProfileRequest{}, api.Profile{}, order(c.Profile)},
 		{"GET", "/v1/openapi.json", everyUser, "OpenAPI description of this API", nil, nil, map[string]any{}, a.openAPI},
 
 		{"GET", "/v1/config", operator, "Configuration of listeners, routes, pools and services; the ETag is the generation", []param{{"generation", "string", "such as 42@edge-1"}}, nil, document{}, a.document},
 		{"GET", "/v1/config/history", everyUser, "Stored generations, newest first", nil, nil, []api.HistoryEntry{}, read(c.History)},
 		{"POST", "/v1/config/diff", operator, "Changes that a configuration would make, and their effects", []param{file}, draft{}, api.ChangeResult{}, a.diff},
-		{"POST", "/v1/config/files", operator, "Names of the files whose contents belong to a configuration", nil, document{}, api.NamedFiles{}, a.namedFiles},
+		{"POST", "/v1/config/files", operator, "Names of the files that a configuration refers to", nil, document{}, api.NamedFiles{}, a.namedFiles},
 
 		{"PUT", "/v1/config", modifies, "Replace the listeners, routes, pools and services of the shared configuration", []param{file, dryRun, force, confirm, requestID}, draft{}, api.ChangeResult{}, a.apply},
 		{"PUT", "/v1/config/files", modifies, "Replace the contents of files of the shared configuration, by name", []param{dryRun, force, confirm, requestID}, map[string]api.File{}, api.ChangeResult{}, a.putFiles},
@@ -101,8 +101,8 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/backends", modifies, "Add, change or remove a backend of the shared configuration", []param{dryRun, force, confirm, requestID}, api.BackendEdit{}, api.ChangeResult{}, change(c.EditBackend, func(e api.BackendEdit) string { return "backend " + e.ID.String() })},
 
 		{"POST", "/v1/backends/override", modifies, "Drain or disable a backend, or override its weight, on all nodes or on one, without changing the configuration", []param{force}, api.BackendOverride{}, nil, action(c.SetBackendOverride, func(o api.BackendOverride) string { return "backend " + o.ID.String() })},
-		{"POST", closePath, modifies, "Close the connections of clients that meet all conditions, of which there must be one", nil, stats.ConnectionSelector{}, stats.Connections{}, a.closeConnections},
-		{"POST", "/v1/bans", modifies, "Add or remove a ban on all nodes; the response has the result of each", nil, api.BanCommand{}, api.BanResult{}, a.ban},
+		{"POST", closePath, modifies, "Close the client connections that meet all conditions; at least one condition is required", nil, stats.ConnectionSelector{}, stats.Connections{}, a.closeConnections},
+		{"POST", "/v1/bans", modifies, "Add or remove a ban on all nodes; the response lists each node's result", nil, api.BanCommand{}, api.BanResult{}, a.ban},
 		{"POST", "/v1/canaries/command", modifies, "Pause, resume, promote, roll back or restart a canary on all nodes", nil, api.CanaryCommand{}, nil, action(c.CommandCanary, func(o api.CanaryCommand) string { return "canary " + o.Pool })},
 		{"POST", "/v1/listeners/drain", modifies, "Drain a listener of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainListener, func(o DrainRequest) string { return "listener " + o.Name })},
 		{"POST", "/v1/workers/drain", modifies, "Drain a worker of this node, or cancel the drain", nil, DrainRequest{}, nil, action(c.DrainWorker, func(o DrainRequest) string { return "worker " + o.Name })},
@@ -111,9 +111,9 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"POST", "/v1/certificates/renew", modifies, "Order a new certificate from the CA now", nil, CertificateRequest{}, nil, action(c.RenewCertificate, func(o CertificateRequest) string { return "certificate " + o.Name })},
 		{"GET", "/v1/cluster/keys", operator, "Names of each node's cluster keys", nil, nil, []KeyRing{}, read(c.Keys)},
 		{"POST", "/v1/cluster/keys", modifies, "Add, use or remove a cluster key on this node", nil, KeyChange{}, nil, action(c.ChangeKey, func(o KeyChange) string { return "cluster key " + o.Action })},
-		{"POST", "/v1/cluster/recover", modifies, "Replace a store without a quorum by one whose only voter is this node", nil, nil, Recovery{}, a.recoverStore},
+		{"POST", "/v1/cluster/recover", modifies, "Replace a store that has lost its quorum with a new one whose only voter is this node", nil, nil, Recovery{}, a.recoverStore},
 		{"GET", "/v1/cluster/backup", operator, "State of the cluster with its secrets: shared configuration, overrides and replicated records", nil, nil, Backup{}, read(c.Backup)},
-		{"POST", "/v1/cluster/restore", modifies, "Replace the state of the cluster by a backup, after a check of all its parts", []param{dryRun, force, requestID}, Backup{}, api.ChangeResult{}, a.restore},
+		{"POST", "/v1/cluster/restore", modifies, "Restore the state of the cluster from a backup, after checking all of it", []param{dryRun, force, requestID}, Backup{}, api.ChangeResult{}, a.restore},
 		{"POST", "/v1/cache/purge", modifies, "Remove stored responses from the HTTP caches of all nodes; complete on this node when the call returns", nil, api.CachePurge{}, api.CachePurged{}, a.purgeCache},
 		{"POST", "/v1/upgrade", modifies, "Replace the workers with a new binary", nil, UpgradeRequest{}, nil, action(c.Upgrade, func(UpgradeRequest) string { return "workers" })},
 	})
@@ -189,7 +189,7 @@ func (p param) check(text string) error {
 		_, err = time.ParseDuration(text)
 	}
 	if err != nil {
-		return badRequest("%q is not a valid value of %s", text, p.name)
+		return badRequest("%q is not a valid value for %s", text, p.name)
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func ParseNetwork(text string) (netip.Prefix, error) {
 	case err != nil:
 		return network, fmt.Errorf("%q is not an address or a network such as 203.0.113.0/24", text)
 	case network != network.Masked():
-		return network, fmt.Errorf("%s has bits beyond its mask; write %s", network, network.Masked())
+		return network, fmt.Errorf("%s has host bits set; write %s", network, network.Masked())
 	case network.Addr().Is4In6():
 		network = netip.PrefixFrom(network.Addr().Unmap(), network.Bits()-96)
 	}
@@ -76,7 +76,7 @@ func (c BanCommand) Parse() (network netip.Prefix, lasts time.Duration, err erro
 	case err != nil:
 		return network, 0, fmt.Errorf("%q is not a duration such as 90s, 15m or 24h", c.For)
 	case lasts < time.Second || lasts > MaxBanTime:
-		return network, 0, fmt.Errorf("a ban lasts from 1s to %.0fh, not %s; protect.block has no end", MaxBanTime.Hours(), c.For)
+		return network, 0, fmt.Errorf("a ban lasts from 1s to %.0fh, not %s; use protect.block for a permanent ban", MaxBanTime.Hours(), c.For)
 	case len(c.Reason) > MaxBanReason || !utf8.ValidString(c.Reason) || strings.ContainsFunc(c.Reason, unicode.IsControl):
 		return network, 0, fmt.Errorf("the reason must be one line of at most %d bytes", MaxBanReason)
 	}

@@ -52,9 +52,9 @@ func (p CachePurge) Scope() (string, error) {
 	case len(scopes) != 1:
 		return "", errors.New("a purge needs exactly one of tag, url, prefix, host and all")
 	case len(scopes[0]) > maxPurgeText:
-		return "", fmt.Errorf("a purge by %d characters; the limit is %d", len(scopes[0]), maxPurgeText)
+		return "", fmt.Errorf("the value to purge has %d characters; the limit is %d", len(scopes[0]), maxPurgeText)
 	case text != "" && !isHTTP(text):
-		return "", fmt.Errorf("%q is no URL: it must begin with http:// or https://", text)
+		return "", fmt.Errorf("%q is not a URL: it must begin with http:// or https://", text)
 	}
 	return scopes[0], nil
 }

@@ -41,7 +41,7 @@ type Change struct {
 func (c Change) String() string {
 	switch {
 	case c.Kind == Moved:
-		return fmt.Sprintf("moved %s from place %s to %s", c.Path, c.Old, c.New)
+		return fmt.Sprintf("moved %s from position %s to %s", c.Path, c.Old, c.New)
 	case c.Kind == Changed && c.Old+c.New != "":
 		return fmt.Sprintf("%s %s: %s -> %s", c.Kind, c.Path, cmp.Or(c.Old, `""`), cmp.Or(c.New, `""`))
 	case c.Old+c.New != "":

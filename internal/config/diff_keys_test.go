@@ -137,8 +137,8 @@ func TestDiffFollowsRoutesByTheirNames(t *testing.T) {
 		return c
 	}
 	for routes, want := range map[string]string{
-		"b/2 c/3 /4 a/1":     "[moved routes.a from place 1 to 4]",
-		"/4 a/1 b/2 c/3":     "[moved routes.1 from place 4 to 1]",
+		"b/2 c/3 /4 a/1":     "[moved routes.a from position 1 to 4]",
+		"/4 a/1 b/2 c/3":     "[moved routes.1 from position 4 to 1]",
 		"n/0 a/1 b/9 c/3 /4": "[added routes.n changed routes.b.match.path: /2 -> /9]",
 		"a/1 x/2 c/3 /4":     "[changed routes.x.name: b -> x]",
 		"b/2 c/3 /5":         "[changed routes.3.match.path: /4 -> /5 removed routes.a]",

@@ -163,7 +163,7 @@ func (e *edit) openList() error {
 	}
 	var ok bool
 	if e.list, ok = n.(*ast.SequenceNode); !ok {
-		return fmt.Errorf("backends of pool %s are no plain list: %w", e.pool, ErrByHand)
+		return fmt.Errorf("the backends of pool %s are not a plain list: %w", e.pool, ErrByHand)
 	}
 	return nil
 }

@@ -205,11 +205,11 @@ func (f FilterSpec) judgeFiles(o FileOptions, contents map[string][]byte) error 
 func checkPair(contents [][]byte) (at int, code, message string) {
 	for i, holds := range []string{"certificate", "private key"} {
 		if err := wholePEM(contents[i]); err != nil {
-			return i, CodeFileContent, fmt.Sprintf("holds no whole %s: %v", holds, err)
+			return i, CodeFileContent, fmt.Sprintf("holds no complete %s: %v", holds, err)
 		}
 	}
 	if bytes.Equal(contents[0], contents[1]) && !bytes.Contains(contents[1], []byte("PRIVATE KEY-----")) {
-		return 1, CodeFileContent, "holds no private key: append it, or name its file by key (in a directory: NAME.key)"
+		return 1, CodeFileContent, "holds no private key: append it, or set key to its file (in a directory: NAME.key)"
 	}
 	if bytes.Contains(contents[0], trustedBlock) {
 		return 0, CodeFileContent, trustedProblem
@@ -223,7 +223,7 @@ func checkPair(contents [][]byte) (at int, code, message string) {
 	case bytes.Contains(contents[1], []byte("BEGIN ENCRYPTED PRIVATE KEY")) || bytes.Contains(contents[1], []byte("Proc-Type: 4,ENCRYPTED")):
 		return 1, CodeFileContent, "holds an encrypted key, and lbd takes no passphrase: decrypt it with openssl pkey -in FILE -out NEW"
 	case mismatch && fitsLaterCertificate(contents[0], contents[1]):
-		return 0, CodeFileContent, "has its chain in the wrong order: put the certificate of the key first, and then its issuers"
+		return 0, CodeFileContent, "has its chain in the wrong order: put the certificate that matches the key first, then its issuers"
 	case mismatch:
 		return 1, CodeFilePair, "is not the key of the certificate beside it"
 	case strings.Contains(text, "key input") || strings.Contains(text, "private key") && !strings.Contains(text, "certificate input"):
@@ -275,7 +275,7 @@ func checkListing(contents [][]byte) (at int, code, message string) {
 // checkCRL checks revocation lists against the CAs that follow them.
 func checkCRL(contents [][]byte) (at int, code, message string) {
 	if err := wholePEM(contents[0]); err != nil && bytes.Contains(contents[0], []byte("-----BEGIN ")) {
-		return 0, CodeFileContent, fmt.Sprintf("holds no whole revocation list: %v", err)
+		return 0, CodeFileContent, fmt.Sprintf("holds no complete revocation list: %v", err)
 	}
 	if _, err := certfile.ParseCRLs(contents[0], contents[1]); err != nil {
 		return 0, CodeFileContent, err.Error()
@@ -299,19 +299,19 @@ func wholePEM(text []byte) error {
 	}
 	if block == nil {
 		if bytes.Contains(text, []byte("-----BEGIN ")) {
-			return errors.New("a PEM block in it is not whole")
+			return errors.New("a PEM block in it is incomplete")
 		}
-		return errors.New("there is no PEM in it")
+		return errors.New("it contains no PEM block")
 	}
 	blocks := 0
 	for ; block != nil; blocks++ {
 		block, rest = pem.Decode(rest)
 	}
 	if bytes.Contains(rest, []byte("-----BEGIN ")) {
-		return errors.New("its last PEM block is not whole")
+		return errors.New("its last PEM block is incomplete")
 	}
 	if begun := bytes.Count(text, []byte("\n-----BEGIN ")); begun > blocks || begun == blocks && bytes.HasPrefix(text, []byte("-----BEGIN ")) {
-		return errors.New("a PEM block in it is not whole")
+		return errors.New("a PEM block in it is incomplete")
 	}
 	return nil
 }
@@ -421,7 +421,7 @@ func (r *fileReader) read(name string) {
 	}
 	text, err := r.o.Read(name)
 	if r.total += len(text); err == nil && r.total > maxFiles {
-		err = fmt.Errorf("the files of this configuration have more than %d bytes together", maxFiles)
+		err = fmt.Errorf("the files of this configuration total more than %d bytes", maxFiles)
 	}
 	if err != nil {
 		r.failed[name] = err
@@ -467,7 +467,7 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 		known, had := r.o.Known[f.name]
 		contents[i] = r.contents[f.name]
 		if why := r.o.Refused[f.name]; why != "" && contents[i] != nil && !bytes.Equal(contents[i], known) {
-			r.report(f, CodeFileContent, "%s is refused: %s", f.title(), why)
+			r.report(f, CodeFileContent, "%s is rejected: %s", f.title(), why)
 			ok = false
 		}
 		ok = ok && contents[i] != nil // else it was undone, and there is none

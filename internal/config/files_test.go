@@ -111,18 +111,18 @@ func TestEveryFileIsReadAndHeldAgainstTheDocument(t *testing.T) {
 			6:71 LB1503 b.key is not the key of the certificate beside it
 			6:100 LB1503 b.key is not the key of the certificate beside it`},
 		{"no PEM", func(d disk) { d["ca.pem"], d["b.key"] = []byte("hello"), nil }, `
-			6:71 LB1502 b.key holds no whole private key: there is no PEM in it
-			6:100 LB1502 b.key holds no whole private key: there is no PEM in it
-			7:18 LB1502 ca.pem holds no certificate: there is no PEM in it
-			11:16 LB1502 ca.pem holds no certificate: there is no PEM in it`},
+			6:71 LB1502 b.key holds no complete private key: it contains no PEM block
+			6:100 LB1502 b.key holds no complete private key: it contains no PEM block
+			7:18 LB1502 ca.pem holds no certificate: it contains no PEM block
+			11:16 LB1502 ca.pem holds no certificate: it contains no PEM block`},
 		{"half-written", func(d disk) {
 			d["b.pem"] = d["b.pem"][:len(d["b.pem"])/2]
 			d["ca.pem"] = append(slices.Clone(d["ca.pem"]), d["ca.pem"][:100]...)
 		}, `
-			6:59 LB1502 b.pem holds no whole certificate: a PEM block in it is not whole
-			6:88 LB1502 b.pem holds no whole certificate: a PEM block in it is not whole
-			7:18 LB1502 ca.pem holds no certificate: its last PEM block is not whole
-			11:16 LB1502 ca.pem holds no certificate: its last PEM block is not whole`},
+			6:59 LB1502 b.pem holds no complete certificate: a PEM block in it is incomplete
+			6:88 LB1502 b.pem holds no complete certificate: a PEM block in it is incomplete
+			7:18 LB1502 ca.pem holds no certificate: its last PEM block is incomplete
+			11:16 LB1502 ca.pem holds no certificate: its last PEM block is incomplete`},
 		{"a key for a CA", func(d disk) { d["ca.pem"] = d["a.key"] }, `
 			7:18 LB1502 ca.pem holds no certificate
 			11:16 LB1502 ca.pem holds no certificate`},
@@ -132,8 +132,8 @@ func TestEveryFileIsReadAndHeldAgainstTheDocument(t *testing.T) {
 		{"a filter's file", func(d disk) { d["users"] = []byte("nobody") }, `
 			8:50 LB1105 users names no users`},
 		{"too much", func(d disk) { d["users"] = make([]byte, maxFiles) }, `
-			8:50 LB1501 cannot read users: the files of this configuration have more than 671088640 bytes together
-			14:10 LB1501 cannot read the system's CAs: the files of this configuration have more than 671088640 bytes together`},
+			8:50 LB1501 cannot read users: the files of this configuration total more than 671088640 bytes
+			14:10 LB1501 cannot read the system's CAs: the files of this configuration total more than 671088640 bytes`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			bad := maps.Clone(d)
@@ -271,7 +271,7 @@ func TestErrorsAboutPEMFilesNameTheCause(t *testing.T) {
 		{"\ufeff" + cert + issuer, key, "byte order mark"},
 		{cert + "\ufeff" + issuer + issuer, key, "byte order mark"},
 		{strings.TrimSpace(cert) + issuer, key, "share a line"},
-		{cert + issuer[:200] + "\n" + issuer, key, "not whole"},
+		{cert + issuer[:200] + "\n" + issuer, key, "incomplete"},
 		{strings.Join(strings.Split(cert, ""), "\x00"), key, "UTF-16"},
 		{string(certtest.New("ca").Certificate.Raw), key, "DER"},
 		{strings.ReplaceAll(cert, "CERTIFICATE", "TRUSTED CERTIFICATE"), key, "TRUSTED"},

@@ -20,7 +20,7 @@ func nearest(word string, candidates []string) string {
 	case len(candidates) == 0 || len(candidates) > 16:
 		return ""
 	}
-	return "have " + strings.Join(candidates, ", ")
+	return "use one of: " + strings.Join(candidates, ", ")
 }
 
 // maxCompared bounds the length of the words that distance compares, in bytes.

@@ -11,7 +11,7 @@ import (
 var rules = map[string]string{
 	CodeSyntax:     "this is not valid YAML",
 	CodeTooLarge:   "the document is too large",
-	CodeTooDeep:    "values nest too deep",
+	CodeTooDeep:    "values are nested too deeply",
 	CodeDocuments:  "the file has more than one YAML document",
 	CodeDuplicate:  "a key appears twice",
 	CodeUnknownKey: "this key is unknown",
@@ -30,7 +30,7 @@ var rules = map[string]string{
 	CodeAlias:      "the alias has no anchor before it",
 	CodeName:       "this is not a valid name",
 	CodeSection:    "this setting belongs in the node's own file",
-	CodeVariable:   "a variable of the environment cannot be used",
+	CodeVariable:   "an environment variable cannot be used",
 	CodeInclude:    "the file cannot be included",
 
 	CodeRouteListener: "the route matches no listener that has routes",
@@ -58,7 +58,7 @@ var rules = map[string]string{
 	CodeBackendTwice: "the backend is listed twice",
 	CodeKeyPair:      "a client certificate needs both cert and key",
 	CodeWeights:      "every weight is 0",
-	CodeServerName:   "no name is set to verify the backend's certificate by",
+	CodeServerName:   "no server name is set for verifying the backend's certificate",
 	CodeDiscover:     "the discovery settings are not valid",
 	CodeProxyHeader:  "the setting does not work with the PROXY header",
 
@@ -72,11 +72,11 @@ var rules = map[string]string{
 	CodeFileContent: "the content of the file is not valid",
 	CodeFilePair:    "the key does not belong to the certificate",
 
-	CodeServiceBind:     "the service needs an address of its own",
-	CodeServiceNAT:      "this setting does not fit the forwarding of the service",
+	CodeServiceBind:     "the service needs its own address",
+	CodeServiceNAT:      "this setting does not fit the service's forward mode",
 	CodeServicePool:     "the service cannot use this pool",
 	CodeServiceFastpath: "the service needs the fast path",
-	CodeFragments:       "two users of one address treat fragments differently",
+	CodeFragments:       "listeners or services that share an address treat fragments differently",
 }
 
 // Public is the error without values of the document: its place, its code and the

@@ -216,7 +216,7 @@ func (v *validator) acmeOnDemand(d *ACMEOnDemand) {
 	for i, name := range d.Domains {
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
 		if !IsDomain(strings.TrimPrefix(name, "*.")) {
-			v.errorf(&d.Domains[i], CodeACME, "use letters, digits and hyphens, with xn-- for others", "%q is not a domain name", name)
+			v.errorf(&d.Domains[i], CodeACME, "use letters, digits and hyphens; write international names in their xn-- form", "%q is not a domain name", name)
 		}
 		d.Domains[i] = name
 	}
@@ -227,14 +227,14 @@ func (v *validator) acmeRecords(r *ACMERecords) {
 		v.errorf(&v.config.ACME.DNS, CodeACME, "add rfc2136 or exec", "acme.dns has no way to create records")
 	}
 	if strings.Contains(r.Exec, "/") || r.Exec == "." || r.Exec == ".." { // other nodes of the cluster can set it
-		v.errorf(&r.Exec, CodeACME, "write its name only", "exec: %q is not a program in the directory of the configuration file", r.Exec)
+		v.errorf(&r.Exec, CodeACME, "write only the file name", "exec: %q is not a program in the directory of the configuration file", r.Exec)
 	}
 	if u := r.RFC2136; u != nil {
 		v.hostPort(&u.Server)
 		if (u.Key == "") != (u.KeyFile == "") {
 			v.errorf(&u.Server, CodeACME, "", "signed updates need both key and key_file")
 		} else if u.Algorithm != "" && u.Key == "" {
-			v.errorf(&u.Algorithm, CodeACME, "add key and key_file", "algorithm is for signed updates")
+			v.errorf(&u.Algorithm, CodeACME, "add key and key_file", "algorithm applies only to signed updates")
 		}
 	}
 }
@@ -249,7 +249,7 @@ func (v *validator) certificate(f *CertificateFiles) {
 	case v.has(&f.Directory):
 		f.Directory = certfile.Name(f.Directory)
 	case certfile.IsName(f.Cert) || certfile.IsName(f.Key):
-		v.errorf(f, CodePath, "write { directory: PATH }", "cert and key name files")
+		v.errorf(f, CodePath, "write { directory: PATH }", "cert and key must be file names")
 	case v.has(&f.ACME) && files:
 		v.errorf(&f.ACME, CodeACME, "remove acme, or cert and key", "a certificate comes either from files or by acme")
 	case v.has(&f.ACME):
@@ -275,9 +275,9 @@ func (v *validator) acmeNames(f *CertificateFiles) {
 		case err == nil && (address.Zone() != "" || address.IsUnspecified() || address.IsMulticast()):
 			v.errorf(&f.ACME[i], CodeACME, "write the IP address to which clients connect", "a CA cannot verify the IP address %s", name)
 		case wildcard && v.config.ACME.DNS == nil:
-			v.errorf(&f.ACME[i], CodeACME, "set acme.dns, or list each name", "%q: CAs verify wildcards by DNS records only", name)
+			v.errorf(&f.ACME[i], CodeACME, "set acme.dns, or list each name", "%q: CAs verify wildcards only through DNS records", name)
 		case err != nil && !IsDomain(domain):
-			v.errorf(&f.ACME[i], CodeACME, "use letters, digits and hyphens, with xn-- for others", "%q is not a domain name", name)
+			v.errorf(&f.ACME[i], CodeACME, "use letters, digits and hyphens; write international names in their xn-- form", "%q is not a domain name", name)
 		case slices.Contains(f.ACME[:i], name):
 			v.errorf(&f.ACME[i], CodeACME, "", "the certificate lists %q twice", name)
 		}

@@ -117,13 +117,13 @@ func (v *validator) unnumbered(p *BGPPeer, twice bool) {
 	v.interfaceName(&p.Interface)
 	switch {
 	case v.has(&p.Address):
-		v.errorf(&p.Address, CodeAddress, "remove one; a link-local address is written fe80::1%eth0", "a router has an address or an interface")
+		v.errorf(&p.Address, CodeAddress, "remove one; a link-local address is written fe80::1%eth0", "a router takes either an address or an interface, not both")
 	case twice:
 		v.errorf(&p.Interface, CodeAddress, "remove one of them", "the router at %s is listed twice", p.Interface)
 	case v.has(&p.Source):
-		v.errorf(&p.Source, CodeAddress, "remove source", "a session at an interface uses its link-local address")
+		v.errorf(&p.Source, CodeAddress, "remove source", "a session on an interface always uses its link-local address")
 	case p.Multihop:
-		v.errorf(&p.Multihop, CodeAddress, "remove multihop", "a router at an interface is one hop away")
+		v.errorf(&p.Multihop, CodeAddress, "remove multihop", "a router on an interface is always one hop away")
 	}
 }
 

@@ -51,7 +51,7 @@ func (v *validator) trace(t *TraceSettings) {
 	case !ok:
 		v.errorf(&t.To, CodeTrace, "such as http://otel.internal:4318", "%s is not the URL of an HTTP server", quote(t.To))
 	case t.CA != "" && u.Scheme != "https":
-		v.errorf(&t.CA, CodeTrace, "begin the URL with https://", "ca is for a collector with TLS")
+		v.errorf(&t.CA, CodeTrace, "begin the URL with https://", "ca applies only to a collector that uses TLS")
 	}
 	for _, name := range keys(t.Headers) {
 		if !validToken(name) || strings.ContainsFunc(t.Headers[name], func(r rune) bool { return r < ' ' || r == 0x7f }) {

@@ -27,9 +27,9 @@ func hostPatternHint(name string) string {
 	case strings.Contains(name, "*"):
 		return "a wildcard is *.NAME or NAME.*; write ~REGEX for other patterns"
 	case strings.ContainsFunc(name, func(r rune) bool { return r > 0x7e }):
-		return "write it as DNS has it, xn--..."
+		return "write it in its DNS form, xn--..."
 	case strings.Contains(name, ":"):
-		return "hosts match without their port"
+		return "hosts are matched without their port"
 	}
 	return ""
 }
@@ -48,7 +48,7 @@ func hostPatternProblem(pattern string) (problem, hint string) {
 		case literal.Flags&syntax.FoldCase == 0 && text != strings.ToLower(text):
 			return "has capitals, but hosts are compared in lower case", "write " + strings.ToLower(text)
 		case strings.ContainsAny(text, "/ ") || strings.Contains(text, ":") && !strings.Contains(pattern, `\[`):
-			return "has " + quote(text) + ", which no host has", "hosts match without spaces, scheme, port and path"
+			return "has " + quote(text) + ", which cannot appear in a host", "write the host without spaces, scheme, port or path"
 		}
 	}
 	return "", ""

@@ -21,19 +21,19 @@ func problemOfPath(path string) (problem, hint string) {
 	case !strings.HasPrefix(path, "/"):
 		return "does not begin with /", "/prefix, =/exact or ~regex"
 	case expression.MatchString(path):
-		return "looks like a regular expression, but a prefix is compared as it stands", "write ~^" + path
+		return "looks like a regular expression, but a prefix is compared literally", "write ~^" + path
 	case pathPlaceholder.MatchString(path):
-		return "has a placeholder, which stands for nothing else here", "write ~^" + pathPlaceholder.ReplaceAllString(path, "/[^/]+") + "$"
+		return "has a placeholder, which is not expanded here", "write ~^" + pathPlaceholder.ReplaceAllString(path, "/[^/]+") + "$"
 	case strings.Contains(path, "*"):
-		return "has a *, which is no wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$", wildcardPath(path), regexp.QuoteMeta(path))
+		return "has a *, which is not a wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$", wildcardPath(path), regexp.QuoteMeta(path))
 	case strings.Contains(path, "?"):
-		return "has a query, which is no part of a path", "write match: { query: { NAME: VALUE } }"
+		return "has a query, which is not part of a path", "write match: { query: { NAME: VALUE } }"
 	case strings.Contains(path, "#"):
 		return "has a fragment, which clients don't send", "write " + path[:strings.Index(path, "#")]
 	case odd >= 0:
 		return "has characters that are always escaped in requests", "write " + escapePath(path)
 	case badEscape(path):
-		return "has a % that begins no escape", "write %25 for the character itself"
+		return "has a % that does not begin an escape", "write %25 for the character itself"
 	}
 	return "", ""
 }

@@ -46,7 +46,7 @@ func unescaped(pattern string, parsed *syntax.Regexp) string {
 // LookaroundHint returns the advice for an expression that does not compile because it has lookaround, and "" for others.
 func LookaroundHint(pattern string) string {
 	if slices.ContainsFunc([]string{"(?!", "(?=", "(?<!", "(?<="}, func(s string) bool { return strings.Contains(pattern, s) }) {
-		return "there is no lookaround: write a route for the exception before this one"
+		return "lookaround is not supported: write a route for the exception before this one"
 	}
 	return ""
 }
@@ -106,7 +106,7 @@ func impossibleSequence(parts []*syntax.Regexp) string {
 			return "paths begin with /"
 		}
 		if starts && i > 0 && parts[i-1].Op == syntax.OpLiteral {
-			return "nothing comes before ^"
+			return "nothing can come before ^"
 		}
 		if i > 0 && hasSlash(parts[i-1], lastOfPattern) && hasSlash(part, firstOfPattern) {
 			return resolved
@@ -115,7 +115,7 @@ func impossibleSequence(parts []*syntax.Regexp) string {
 	return ""
 }
 
-const resolved = "double slashes and dot segments are resolved before"
+const resolved = "double slashes and dot segments are resolved before matching"
 
 // firstOfPattern and last return an index of a list of n elements.
 func firstOfPattern(int) int  { return 0 }
@@ -161,7 +161,7 @@ func mayBeginWithSlash(re *syntax.Regexp) bool {
 func strangeToPaths(literal string, anyCase bool) string {
 	switch {
 	case strings.Contains(literal, "?"):
-		return "the query is no part of the path"
+		return "the query is not part of the path"
 	case strings.Contains(literal, "//"), strings.Contains(literal, "/./"), strings.Contains(literal, "/../"):
 		return resolved
 	}

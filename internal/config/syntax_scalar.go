@@ -175,9 +175,9 @@ func parsePrefix(text string) (netip.Prefix, *scalarProblem) {
 	if p == plain {
 		return p, nil
 	}
-	fault := "has bits beyond its mask"
+	fault := "has host bits set"
 	if p == p.Masked() {
-		fault = "is IPv4 written as IPv6; addresses of clients are compared as IPv4"
+		fault = "is IPv4 written as IPv6; client addresses are compared as IPv4"
 	}
 	return p, &scalarProblem{message: fmt.Sprintf("%%s: %q %s", text, fault), hint: fmt.Sprintf("write %q", plain)}
 }

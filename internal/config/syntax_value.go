@@ -26,13 +26,13 @@ func valueProblem(value string) (problem, hint string) {
 			return "does not compile: " + strings.TrimPrefix(err.Error(), "error parsing regexp: "), LookaroundHint(pattern)
 		}
 	case strings.HasPrefix(value, "!~"):
-		return "is no negation", "write not: with '" + value[1:] + "'" + literal
+		return "is not a negation", "write not: with '" + value[1:] + "'" + literal
 	case value == "*":
-		return "is no wildcard", "write true for any value" + literal
+		return "is not a wildcard", "write true for any value" + literal
 	case strings.HasPrefix(value, "^"), strings.Contains(value, ".*"):
-		return "looks like a regular expression, but is compared as it stands", "write '~" + value + "'" + literal
+		return "looks like a regular expression, but is compared literally", "write '~" + value + "'" + literal
 	case value != "*/*" && (strings.HasPrefix(value, "*") || strings.HasSuffix(value, "*")):
-		return "has a *, which is no wildcard here", "write '~^" + strings.ReplaceAll(regexp.QuoteMeta(value), `\*`, ".*") + "$'" + literal
+		return "has a *, which is not a wildcard here", "write '~^" + strings.ReplaceAll(regexp.QuoteMeta(value), `\*`, ".*") + "$'" + literal
 	}
 	return "", ""
 }

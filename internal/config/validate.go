@@ -97,7 +97,7 @@ func (v *validator) accessLog(l *LogSettings) {
 		v.errorf(&l.Access, CodePath, hint, "%v", err)
 	case l.Syslog.Network != "":
 	case l.Access == "/dev/log" || !path.IsAbs(l.Access) && strings.Contains(l.Access, ":"):
-		v.errorf(&l.Access, CodePath, hint, "%q is no file for the access log", l.Access)
+		v.errorf(&l.Access, CodePath, hint, "%q is not a valid file for the access log", l.Access)
 	case v.has(&l.Facility) && l.Access != "off":
 		v.errorf(&l.Facility, CodeText, "write access: syslog, or remove facility",
 			"facility is for syslog, but the access log is %s", l.Access)
@@ -119,7 +119,7 @@ func (v *validator) node() {
 		if !v.has(at) {
 			at = &c.Node.DataDir
 		}
-		v.errorf(at, CodePath, "give each a directory of its own: one is for what outlives a boot, the other for what must not", "node.data_dir and node.run_dir are both %s", c.Node.RunDir)
+		v.errorf(at, CodePath, "give each its own directory: data_dir must survive a reboot, and run_dir must not", "node.data_dir and node.run_dir are both %s", c.Node.RunDir)
 	}
 	v.socketLength(c)
 	v.readOnlySocket(&c.Admin)
@@ -139,7 +139,7 @@ func (v *validator) node() {
 		v.errorf(&h.ForwardedBy, CodeText, "add forwarded: true", "forwarded_by has no effect without the header Forwarded")
 	}
 	if via := &c.ProxyHeaders.Via; *via != "" && !validToken(strings.ReplaceAll(*via, ":", "")) {
-		v.errorf(via, CodeName, "a name, or a host with its port", "%q cannot stand in a Via field", *via)
+		v.errorf(via, CodeName, "a name, or a host with its port", "%q is not valid in a Via header", *via)
 	}
 	v.cacheDisks(c.Cache.Disk)
 	v.cluster(c.Cluster)
@@ -161,7 +161,7 @@ func (v *validator) socketLength(c *Config) {
 		at = &c.Node.RunDir // whose socket it is by default
 	}
 	if n := len(c.Admin.Socket); n > maxSocketPath {
-		v.errorf(at, CodePath, "", "the admin socket's path has %d bytes; a socket's has at most %d", n, maxSocketPath)
+		v.errorf(at, CodePath, "", "the admin socket's path has %d bytes; the limit is %d", n, maxSocketPath)
 	}
 }
 
@@ -174,7 +174,7 @@ func (v *validator) readOnlySocket(a *AdminSettings) {
 	case !path.IsAbs(*at):
 		v.absolute(at)
 	case len(*at) > maxSocketPath:
-		v.errorf(at, CodePath, "", "the read-only socket's path has %d bytes; a socket's has at most %d", len(*at), maxSocketPath)
+		v.errorf(at, CodePath, "", "the read-only socket's path has %d bytes; the limit is %d", len(*at), maxSocketPath)
 	case *at == a.Socket:
 		v.errorf(at, CodeBindTwice, "", "the read-only socket is the admin socket")
 	}
@@ -320,7 +320,7 @@ func (v *validator) poolExists(at any, name, who string) {
 func (v *validator) pool(p *Pool) {
 	v.backends(p)
 	if p.Bind.IsUnspecified() || p.Bind.IsMulticast() {
-		v.errorf(&p.Bind, CodeAddress, "leave bind out", "bind: %s is no address to connect from", p.Bind)
+		v.errorf(&p.Bind, CodeAddress, "leave bind out", "bind: %s is not a valid source address", p.Bind)
 	}
 	v.discover(p)
 	if p.TLS != nil && v.has(&p.TLS.Cert) != v.has(&p.TLS.Key) {
@@ -365,7 +365,7 @@ func (v *validator) backends(p *Pool) {
 func (v *validator) distinctBackend(p *Pool, b *Backend, seen map[string]bool) {
 	v.backend(p, b)
 	if b.Address != "" && seen[b.Address] {
-		v.errorf(&b.Address, CodeBackendTwice, "raise its weight instead", "backend %s stands twice%s", b.Address, inPool(p.Name))
+		v.errorf(&b.Address, CodeBackendTwice, "raise its weight instead", "backend %s is listed twice%s", b.Address, inPool(p.Name))
 	}
 }
 
@@ -397,7 +397,7 @@ func (v *validator) backend(p *Pool, b *Backend) {
 		v.errorf(&b.Address, CodeAddress, hintForValue("pools.*.backends.*", b.Address, dnsNameHint(b.Address)),
 			"backend %q is not an address or host name with a port", b.Address)
 	case a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast():
-		v.errorf(&b.Address, CodeAddress, "", "backend %q is no address to connect to", b.Address)
+		v.errorf(&b.Address, CodeAddress, "", "backend %q is not an address that lbd can connect to", b.Address)
 	case p.Bind.IsValid() && a.Addr().Unmap().Is4() != p.Bind.Unmap().Is4():
 		v.errorf(&b.Address, CodeAddress, "", "backend %s cannot be reached from %s, the pool's bind", b.Address, p.Bind)
 	default:
@@ -423,7 +423,7 @@ func (v *validator) unixBackend(p *Pool, b *Backend, file string) {
 	case !path.IsAbs(file) || len(file) > maxSocketPath:
 		v.errorf(&b.Address, CodeAddress, "", "backend %q: unix: needs an absolute path of at most %d bytes", b.Address, maxSocketPath)
 	case p.TLS != nil && p.TLS.ServerName == "" && !p.TLS.Insecure:
-		v.errorf(&b.Address, CodeServerName, "set tls.server_name", "backend %q has no host name to verify its certificate by", b.Address)
+		v.errorf(&b.Address, CodeServerName, "set tls.server_name", "backend %q has no host name to verify its certificate against", b.Address)
 	}
 }
 
@@ -441,7 +441,7 @@ func (v *validator) hash(p *Pool) {
 		v.errorf(&p.Hash, CodeHash, "", "hash needs exactly one of header, cookie, client, key")
 	}
 	if v.has(&p.Hash.Client) && !p.Hash.Client {
-		v.errorf(&p.Hash.Client, CodeHash, "remove hash: the client is the default", "client: false is nothing to go by")
+		v.errorf(&p.Hash.Client, CodeHash, "remove hash: the client is the default", "client: false leaves nothing to hash")
 	}
 	for _, name := range []*string{&p.Hash.Header, &p.Hash.Cookie} {
 		if v.has(name) && !validToken(*name) {

@@ -8,7 +8,7 @@ func (v *validator) cacheDisks(disks []CacheDisk) {
 		file := &disks[i].File
 		v.absolute(file)
 		if name := path.Clean(*file); seen[name] {
-			v.errorf(file, CodePath, "give each device a file of its own", "two disks of the cache are %s", name)
+			v.errorf(file, CodePath, "give each device a file of its own", "two cache disks use the same path, %s", name)
 		} else {
 			seen[name] = true
 		}
@@ -33,7 +33,7 @@ func (v *validator) clusterLimit(f *FilterSpec) {
 	case c == nil:
 		v.errorNode(f.place, CodeCacheShare, "add the section cluster, or remove over", "over: cluster of %s needs other nodes, but this node has no cluster", f.Name)
 	case c.Bind.IsValid() && !c.CacheBind().IsValid():
-		v.errorf(&c.Bind, CodeCacheShare, "choose a port from 1 to 65534", "over: cluster of %s uses the port after that of cluster.bind, and %s has none", f.Name, c.Bind)
+		v.errorf(&c.Bind, CodeCacheShare, "choose a port from 1 to 65534", "over: cluster in %s uses the port that follows the port of cluster.bind, but no port follows %s", f.Name, c.Bind)
 	}
 }
 
@@ -43,6 +43,6 @@ func (v *validator) sharedCache(c *Config) {
 	case c.Cluster == nil:
 		v.errorf(&c.Cache.Share, CodeCacheShare, "add the section cluster, or remove share", "cache.share needs other nodes, but this node has no cluster")
 	case c.Cluster.Bind.IsValid() && !c.Cluster.CacheBind().IsValid():
-		v.errorf(&c.Cluster.Bind, CodeCacheShare, "choose a port from 1 to 65534", "cache.share uses the port after that of cluster.bind, and %s has none", c.Cluster.Bind)
+		v.errorf(&c.Cluster.Bind, CodeCacheShare, "choose a port from 1 to 65534", "cache.share uses the port that follows the port of cluster.bind, but no port follows %s", c.Cluster.Bind)
 	}
 }

@@ -39,7 +39,7 @@ func (v *validator) check(p *Pool) {
 		return
 	}
 	if v.has(&c.TCP) && !c.TCP {
-		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false is no check")
+		v.errorf(&c.TCP, CodeCheckKind, "remove the check to have none", "tcp: false does not define a check")
 	}
 	if v.has(&c.Func) && c.TLS {
 		v.errorf(&c.TLS, CodeCheckKind, "remove it", "a function opens its own connections, so tls has no effect")
@@ -61,7 +61,7 @@ func (v *validator) check(p *Pool) {
 	secure := p.TLS != nil && !otherPort && !c.IsUDP() && c.Func == ""
 	needsName := p.TLS.NamedByHost() && (secure || c.TLS)
 	if needsName && !p.TLS.Insecure && !v.has(&c.Host) {
-		v.errorf(c, CodeServerName, "add host, with a site that all backends serve", "the server name of pool %q is the host of a request, and its check has none", p.Name)
+		v.errorf(c, CodeServerName, "add host, with a site that all backends serve", "pool %q takes its server name from the request's host, but its check sets no host", p.Name)
 	}
 	v.checkParts(c, secure, needsName)
 }
@@ -79,11 +79,11 @@ func (v *validator) checkDatagram(c *Check) {
 	}
 	switch {
 	case v.has(&c.UDP) && !c.UDP:
-		v.errorf(&c.UDP, CodeCheckKind, "remove the check to have none", "udp: false is no check")
+		v.errorf(&c.UDP, CodeCheckKind, "remove the check to have none", "udp: false does not define a check")
 	case v.has(&c.DNS) && !validQueryName(c.DNS):
-		v.errorf(&c.DNS, CodeCheckKind, `write a name that the servers resolve, such as example.com, or "." for the root`, "%q is no name for a DNS query", c.DNS)
+		v.errorf(&c.DNS, CodeCheckKind, `write a name that the servers resolve, such as example.com, or "." for the root`, "%q is not a valid name for a DNS query", c.DNS)
 	case c.IsUDP() && c.TLS:
-		v.errorf(&c.TLS, CodeCheckKind, "remove it", "a check by UDP cannot use TLS")
+		v.errorf(&c.TLS, CodeCheckKind, "remove it", "a UDP check cannot use TLS")
 	case c.UDP && (len(c.Steps) > 1 || len(send) > maxCheckDatagram):
 		v.errorf(&c.UDP, CodeCheckKind, "", "a udp check sends one datagram of at most %d bytes", maxCheckDatagram)
 	}
@@ -115,7 +115,7 @@ func (v *validator) checkParts(c *Check, secure, needsName bool) {
 		}
 	}
 	if v.has(&c.Body) && c.Method == "HEAD" {
-		v.errorf(&c.Body, CodeCheckKind, "use GET", "an answer to HEAD has no body")
+		v.errorf(&c.Body, CodeCheckKind, "use GET", "a response to HEAD has no body")
 	}
 	if v.has(&c.Certificate) && !secure && !c.TLS {
 		v.errorf(&c.Certificate, CodeCheckKind, "set tls: true in the check", "this check does not use TLS, so there is no certificate")
@@ -129,7 +129,7 @@ func (v *validator) checkParts(c *Check, secure, needsName bool) {
 func (v *validator) checkEndpoint(p *Pool, b *Backend) {
 	if p.Check == nil {
 		if b.CheckPort != 0 || b.CheckAddress.IsValid() {
-			v.errorf(b, CodeCheckKind, "add check to the pool", "backend %s has a port or address for checks, but its pool has none", b.Address)
+			v.errorf(b, CodeCheckKind, "add check to the pool", "backend %s has a port or address for checks, but its pool has no check", b.Address)
 		}
 		return
 	}
@@ -137,7 +137,7 @@ func (v *validator) checkEndpoint(p *Pool, b *Backend) {
 	case strings.HasPrefix(b.Address, "unix:") && (c.Port != 0) != c.Address.IsValid():
 		v.errorf(b, CodeCheckKind, "set check_address and check_port", "backend %s has no IP address and no port to check", b.Address)
 	case c.Address.IsUnspecified() || c.Address.IsMulticast(), c.Address.IsValid() && p.Bind.IsValid() && c.Address.Is4() != p.Bind.Is4():
-		v.errorf(b, CodeAddress, "write the address of a host, in the IP version of bind", "%s cannot be checked at %s", b.Address, c.Address)
+		v.errorf(b, CodeAddress, "write a host address with the same IP version as bind", "%s cannot be checked at %s", b.Address, c.Address)
 	}
 }
 
@@ -145,11 +145,11 @@ func (v *validator) checkHeaders(c *Check) {
 	for _, name := range keys(c.Headers) {
 		switch at := v.keyAt(&c.Headers, name); {
 		case strings.EqualFold(name, "host"):
-			v.errorNode(at, CodeCheckKind, "write host beside headers", "header %q has a key of its own", name)
+			v.errorNode(at, CodeCheckKind, "write host beside headers", "header %q is set with its own key", name)
 		case isFraming(name):
 			v.errorNode(at, CodeCheckKind, "remove it", "header %q is set by the check itself", name)
 		case !validToken(name) || !validField(c.Headers[name]):
-			v.errorNode(at, CodeCheckKind, "", "%q is not the name of a header, or its value has a control character or outer space", name)
+			v.errorNode(at, CodeCheckKind, "", "%q is not a header name, or its value has a control character or leading or trailing space", name)
 		}
 	}
 }
@@ -189,7 +189,7 @@ func (v *validator) checkTexts(c *Check) {
 	}
 	for _, text := range []*string{&c.HTTP, &c.Host} {
 		if placeholder.IsIn(*text) {
-			v.errorf(text, CodeText, "write the value itself", "a placeholder is plain text in a check")
+			v.errorf(text, CodeText, "write the value itself", "placeholders are not expanded in a check")
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (p *Pool) selectsPort() bool {
 // nameServers checks the addresses of DNS servers.
 func (v *validator) nameServers(d *Discovery) {
 	if v.has(&d.Servers) && !v.has(&d.DNS) && !v.has(&d.SRV) {
-		v.errorf(&d.Servers, CodeDiscover, "", "servers is for dns and srv")
+		v.errorf(&d.Servers, CodeDiscover, "", "servers applies only to dns and srv")
 	}
 	for i, s := range d.Servers {
 		if s.IsValid() && (s.Port() == 0 || s.Addr().IsUnspecified()) {
@@ -101,7 +101,7 @@ func (v *validator) discoveryServer(p *Pool) {
 		v.errorf(&p.Discover, CodeKeyPair, "", "a client certificate needs both cert and key")
 	}
 	if v.has(&d.URL) && !api {
-		v.errorf(&d.URL, CodeDiscover, "", "url is for consul, etcd, kubernetes and docker")
+		v.errorf(&d.URL, CodeDiscover, "", "url applies only to consul, etcd, kubernetes and docker")
 		return
 	}
 	v.discoveryURLs(d)
@@ -144,5 +144,5 @@ func (v *validator) foundName(p *Pool) {
 		p.TLS.ServerName, _, _ = net.SplitHostPort(p.Discover.DNS)
 		return
 	}
-	v.errorf(&p.TLS, CodeServerName, "set tls.server_name", "backends of pool %q that are discovered have no host name to verify their certificates by", p.Name)
+	v.errorf(&p.TLS, CodeServerName, "set tls.server_name", "the discovered backends of pool %q have no host name to verify their certificates against", p.Name)
 }

@@ -46,7 +46,7 @@ func (v *validator) singleWriter(p *Pool) {
 	if !p.OneAtATime() {
 		if p.Panic > 0 && p.AwaitsCheck() {
 			v.errorf(&p.Panic, CodeFailover, "leave panic out; a pool of replicas can have the primary as its fallback",
-				"the check of pool %q requires a role, but panic sends requests to backends with the other one", p.Name)
+				"the check of pool %q requires a role, but panic sends requests to backends with the wrong role", p.Name)
 		}
 		return
 	}
@@ -56,9 +56,9 @@ func (v *validator) singleWriter(p *Pool) {
 		}
 	}
 	reject(p.Outlier.MaxEjected == 1, &p.Outlier, "use a check instead", "each worker process would eject backends on its own")
-	reject(p.Panic > 0, &p.Panic, "leave panic out", "panic sends requests to several")
-	reject(p.SlowStart > 0, &p.SlowStart, "leave slow_start out", "slow_start shares the requests between several")
-	reject(p.Sticky != nil, &p.Sticky, "leave sticky out", "sticky keeps clients on the previous one")
+	reject(p.Panic > 0, &p.Panic, "leave panic out", "panic sends requests to several backends")
+	reject(p.SlowStart > 0, &p.SlowStart, "leave slow_start out", "slow_start shares the requests between several backends")
+	reject(p.Sticky != nil, &p.Sticky, "leave sticky out", "sticky keeps clients on the previous backend")
 	reject(p.Fallback != "", &p.Fallback, "list its backends here, as backups", "a fallback keeps its connections when this pool recovers")
 }
 
@@ -85,7 +85,7 @@ func (v *validator) fallbacks() {
 		for next := p; next.Fallback != "" && v.poolOf[next.Fallback] != nil; {
 			if next = v.poolOf[next.Fallback]; slices.Contains(chain, next) || len(chain) > maxFallbacks {
 				v.errorf(&p.Fallback, CodeFailover, "remove the fallback of the last pool",
-					"the fallbacks of pool %q form a circle, or are more than %d", p.Name, maxFallbacks)
+					"the fallbacks of pool %q form a cycle, or a chain of more than %d", p.Name, maxFallbacks)
 				break
 			}
 			chain = append(chain, next)

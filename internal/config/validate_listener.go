@@ -23,12 +23,12 @@ func (v *validator) listenerFilters(l *Listener) {
 	if valid := len(v.errs) == before; !l.Protocol.HasRoutes() {
 		for _, f := range l.Filters {
 			if valid && f.checked && !f.role.Has(Connects) {
-				v.errorNode(f.place, CodeOtherSetting, "remove it; of the stock filters, only access decides about connections",
-					"%s is for requests; listener %q has protocol %s", f.Name, l.Name, l.Protocol)
+				v.errorNode(f.place, CodeOtherSetting, "remove it; access is the only stock filter that applies to connections",
+					"%s applies only to requests; listener %q has protocol %s", f.Name, l.Name, l.Protocol)
 			}
 			for m := range f.matches {
 				if m.NeedsRequest() {
-					v.errorf(m, CodeOtherSetting, "keep only client", "this condition is for requests; listener %q has protocol %s", l.Name, l.Protocol)
+					v.errorf(m, CodeOtherSetting, "keep only client", "this condition applies only to requests; listener %q has protocol %s", l.Name, l.Protocol)
 				}
 			}
 		}
@@ -83,7 +83,7 @@ func (v *validator) certificateSources(l *Listener) {
 		case l.TLS == nil:
 			v.errorNode(f.place, CodeTLSNeeded, "write protocol: https and tls: {}", "%s supplies certificates, but listener %q has no tls", f.Name, l.Name)
 		case f.IsConditional():
-			v.errorNode(f.place, CodeOtherSetting, "remove when and unless", "%s supplies certificates before there is a request for its conditions", f.Name)
+			v.errorNode(f.place, CodeOtherSetting, "remove when and unless", "%s supplies certificates during the handshake, before there is a request to test its conditions on", f.Name)
 		}
 	}
 	if l.TLS != nil && !v.has(&l.TLS.Certificates) && !isSupplied {
@@ -179,7 +179,7 @@ func (v *validator) streamPool(l *Listener, name *string, passthrough bool) {
 			v.errorf(name, CodeListenerPool, withoutTLS,
 				"listener %q would begin TLS to pool %q at once, but PostgreSQL and MySQL negotiate it in their own protocols", l.Name, p.Name)
 		case p.TLS.NamedByHost():
-			v.errorf(name, CodeServerName, "use a pool with a fixed tls.server_name", "the server name of pool %q is the host of a request, and listener %q has none", p.Name, l.Name)
+			v.errorf(name, CodeServerName, "use a pool with a fixed tls.server_name", "pool %q takes its server name from the request's host, but listener %q has no requests", p.Name, l.Name)
 		default:
 			continue
 		}
@@ -222,7 +222,7 @@ func (v *validator) listenerSettings(l *Listener) {
 		v.errorf(&l.Normalize, CodeOtherSetting, "", "listener %q has protocol %s, which has no paths to normalize", l.Name, l.Protocol)
 	case stream && v.has(&l.Timeout):
 		v.errorf(&l.Timeout, CodeOtherSetting, "write idle_timeout",
-			"timeout is for requests; listener %q has protocol %s", l.Name, l.Protocol)
+			"timeout applies only to requests; listener %q has protocol %s", l.Name, l.Protocol)
 	case stream && v.has(&l.EarlyHints):
 		v.errorf(&l.EarlyHints, CodeOtherSetting, "", "listener %q has protocol %s, which has no early hints", l.Name, l.Protocol)
 	case stream && v.has(&l.HTTP2):
@@ -232,9 +232,9 @@ func (v *validator) listenerSettings(l *Listener) {
 	case v.has(&l.Goaway) && (stream || !l.HTTP2):
 		v.errorf(&l.Goaway, CodeOtherSetting, "remove goaway", "goaway is for HTTP/2, which listener %q does not serve", l.Name)
 	case stream && v.has(&l.HalfClose):
-		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close is for requests; listener %q has protocol %s, which passes each end of a connection on", l.Name, l.Protocol)
+		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close applies only to requests; listener %q has protocol %s, which always passes a half-close on", l.Name, l.Protocol)
 	case stream && (v.has(&l.KeepaliveTimeout) || v.has(&l.HeadTimeout)):
-		v.errorf(&l.Name, CodeOtherSetting, "write idle_timeout", "listener %q has no requests, so no keepalive_timeout or head_timeout", l.Name)
+		v.errorf(&l.Name, CodeOtherSetting, "write idle_timeout", "listener %q has no requests, so keepalive_timeout and head_timeout do not apply", l.Name)
 	case !stream && v.has(&l.IdleTimeout) && !v.has(&l.Passthrough):
 		v.errorf(&l.IdleTimeout, CodeOtherSetting, "write keepalive_timeout, or timeout: { idle, tunnel }", "idle_timeout is for tcp and tls listeners; listener %q has protocol %s", l.Name, l.Protocol)
 	}

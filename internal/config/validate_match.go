@@ -46,7 +46,7 @@ func (v *validator) conditionsOnIdentity() {
 			for _, name := range m.headers() {
 				if identity[name] {
 					v.errorNode(f.place, CodeMatch, "compare the path, the client or a header that clients send",
-						"the condition of %s never finds header %q: only a filter can set it, and conditions precede all filters", f.Name, name)
+						"the condition of %s never finds header %q: only a filter can set it, and conditions are tested before any filter runs", f.Name, name)
 				}
 			}
 		}
@@ -148,13 +148,13 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 	for _, name := range keys(*m) {
 		at := v.keyAt(m, name)
 		if strings.Contains(name, "*") && what != "header" { // see arrives
-			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: a * is no wildcard in a name", what, name)
+			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: * is not a wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
 			if problem, hint := valueProblem(value); problem != "" {
 				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
 			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
-				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: a placeholder is plain text here", what, name)
+				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: placeholders are not expanded here", what, name)
 			}
 		}
 		check(at, name, slices.DeleteFunc(slices.Clone((*m)[name]), func(value string) bool { return strings.HasPrefix(value, "~") }))
@@ -197,7 +197,7 @@ func (v *validator) networks(all []Network) {
 // checkNetworks checks a file of networks.
 func checkNetworks(contents [][]byte) (at int, code, message string) {
 	if _, err := netlist.Parse(contents[0]); err != nil {
-		return 0, CodeFileContent, "is no list of networks: " + err.Error()
+		return 0, CodeFileContent, "is not a list of networks: " + err.Error()
 	}
 	return 0, "", ""
 }
@@ -210,7 +210,7 @@ func (v *validator) matchHeader(at Node, name string, exact []string) {
 	case !validToken(name):
 		v.errorNode(at, CodeMatch, hintForValue("routes.*.match.header", name, ""), "%q is not the name of a header", name)
 	case slices.ContainsFunc(exact, func(value string) bool { return !validField(value) }):
-		v.errorNode(at, CodeMatch, "write the value without them", "header %q: no value has a control character or outer space", name)
+		v.errorNode(at, CodeMatch, "write the value without them", "header %q: a value never has a control character or leading or trailing space", name)
 	case !strings.EqualFold(name, "upgrade"): // which the proxy keeps apart from the other headers
 		v.arrives(at, CodeMatch, name)
 	}
@@ -226,7 +226,7 @@ func (v *validator) matchCookie(at Node, name string, exact []string) {
 // matchQuery refuses what a decoded query never holds.
 func (v *validator) matchQuery(at Node, name string, exact []string) {
 	if strings.HasPrefix(name, "?") {
-		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is no part of the name", name)
+		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is not part of the name", name)
 	}
 	if escaped := percentEscape.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
 		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
@@ -239,16 +239,16 @@ func (v *validator) arrives(at Node, code, name string) {
 	switch {
 	case !validToken(name): // which was said
 	case strings.Contains(name, "*"):
-		v.errorNode(at, code, "write the whole name", "header %q: a * is no wildcard in a name", name)
+		v.errorNode(at, code, "write the whole name", "header %q: * is not a wildcard in a name", name)
 	case strings.EqualFold(name, "host"):
 		v.errorNode(at, code, "", "header %q is not compared as a header; match: { host: NAME } compares it", name)
 	case isHopByHop(name):
-		v.errorNode(at, code, "", "header %q ends at this proxy and is never compared", name)
+		v.errorNode(at, code, "", "header %q is hop-by-hop, so it is never compared", name)
 	case v.config.ProxyHeaders.Keeps(name):
 	case readsLikeOwned(name):
 		v.errorNode(at, code, "write "+plain, "header %q is always dropped from requests: some backends would read it as %s", name, plain)
 	default:
-		v.errorNode(at, code, "set proxy_headers: { underscores: true }", "header %q is dropped from requests for its underscore: some backends would read it as %s", name, plain)
+		v.errorNode(at, code, "set proxy_headers: { underscores: true }", "header %q is dropped from requests because of its underscore: some backends would read it as %s", name, plain)
 	}
 }
 
@@ -290,7 +290,7 @@ func (v *validator) host(host *string) {
 		}
 	}
 	if !isHostPattern(name) {
-		v.errorf(host, CodeMatch, hintForValue("routes.*.match.host.*", *host, hostPatternHint(name)), "%q is not a host to match", *host)
+		v.errorf(host, CodeMatch, hintForValue("routes.*.match.host.*", *host, hostPatternHint(name)), "%q is not a valid host pattern", *host)
 		return
 	}
 	if wildcard {

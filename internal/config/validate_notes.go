@@ -107,10 +107,10 @@ func (v *validator) noteRoute(r *Route) {
 	}
 	v.noteNot(r)
 	if r.Respond != nil && placeholder.IsIn(r.Respond.Body) {
-		v.noteIn(r, func(r *Route) any { return &r.Respond.Body }, "write text in place of body", "a placeholder is plain text in body")
+		v.noteIn(r, func(r *Route) any { return &r.Respond.Body }, "write text in place of body", "placeholders are not expanded in body")
 	}
 	if !r.Timeout.DefaultTotal && r.Timeout.Request > r.Timeout.Total {
-		v.noteIn(r, func(r *Route) any { return &r.Timeout.Total }, "", "total ends requests before request, which is %s", r.Timeout.Request)
+		v.noteIn(r, func(r *Route) any { return &r.Timeout.Total }, "", "total would end requests before the request timeout, which is %s", r.Timeout.Request)
 	}
 }
 

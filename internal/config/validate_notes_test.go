@@ -90,7 +90,7 @@ pools:
 	want := []string{
 		`1: listener "other" has no route: it answers every request with 404`,
 		`3: this expression matches anywhere in a path, such as /x/api`,
-		`3: total ends requests before request, which is 1m0s`,
+		`3: total would end requests before the request timeout, which is 1m0s`,
 		`4: this matches only requests that have no other cookie`,
 		`8: every backend of pool "app" has weight 0: none gets requests`,
 		`10: pool "db" has no backends: its requests get 503`,

@@ -119,7 +119,7 @@ func (v *validator) serverName(p *Pool) {
 	case p.TLS.NamedByHost() && p.Connections.MinIdle > 0:
 		v.errorf(&p.Connections.MinIdle, CodeServerName, "leave min_idle out", "each connection of pool %q belongs to one host; the proxy cannot open it in advance", p.Name)
 	case !p.TLS.NamedByHost() && strings.ContainsAny(p.TLS.ServerName, "{}$"):
-		v.errorf(&p.TLS.ServerName, CodeServerName, `write a name, or "{host}" alone for the host of each request`, "%q is no server name", p.TLS.ServerName)
+		v.errorf(&p.TLS.ServerName, CodeServerName, `write a name, or "{host}" alone for the host of each request`, "%q is not a valid server name", p.TLS.ServerName)
 	}
 }
 
@@ -171,7 +171,7 @@ func (v *validator) hashRegex(h *HashKey) {
 	case err != nil:
 		v.errorf(&h.Regex, CodeHash, "", "%v", err)
 	case h.Client:
-		v.errorf(&h.Regex, CodeHash, "remove regex", "the address of the client is hashed as a whole")
+		v.errorf(&h.Regex, CodeHash, "remove regex", "the client's address is always hashed as a whole")
 	case h.Pattern.NumSubexp() != 1:
 		v.errorf(&h.Regex, CodeHash, "put (...) around the part that counts, and write other groups as (?:...)",
 			"the expression has %d groups instead of one", h.Pattern.NumSubexp())
@@ -186,7 +186,7 @@ func (v *validator) logFields(l *LogSettings) {
 		}
 	}
 	if len(l.Fields) > 0 && l.Format != "json" {
-		v.errorf(&l.Fields, CodeText, "write format: json", "format %s has no further fields", l.Format)
+		v.errorf(&l.Fields, CodeText, "write format: json", "format %s does not support extra fields", l.Format)
 	}
 	for _, name := range keys(l.Fields) {
 		at := v.places[&l.Fields].Key(name)

@@ -12,13 +12,13 @@ func TestTextsThatWouldMeanSomethingElseAreReported(t *testing.T) {
 	}
 	for document, want := range map[string]string{
 		route(`match: { path: "~^/a//+" }, respond: {}`):                          "double slashes",
-		route(`match: { header: { user-agent: "!~bot" } }, respond: {}`):          "is no negation",
-		route(`match: { header: { origin: "https://{host}" } }, respond: {}`):     "a placeholder is plain text",
-		route(`respond: { status: 301, headers: { location: "https://$host" } }`): "variable of another proxy",
+		route(`match: { header: { user-agent: "!~bot" } }, respond: {}`):          "is not a negation",
+		route(`match: { header: { origin: "https://{host}" } }, respond: {}`):     "placeholders are not expanded",
+		route(`respond: { status: 301, headers: { location: "https://$host" } }`): "variable from another proxy",
 		pool(`check: { http: /, body: "~green|yellow" }`):                         "not for a pattern",
 		pool(`check: { tcp: true, steps: [receive: "^220"] }`):                    "not for a pattern",
 		pool(`check: { tcp: true, send: 'PING\r\n', receive: PONG }`):             "two characters",
-		pool(`check: { http: /, host: "{host}" }`):                                "plain text in a check",
+		pool(`check: { http: /, host: "{host}" }`):                                "not expanded in a check",
 		pool(`sticky: edge`): "do not apply",
 		pool(`balance: maglev, hash: { key: "{tls.server_name}" }`):          "do not apply",
 		pool(`balance: maglev, hash: { key: "{client}" }`):                   "",

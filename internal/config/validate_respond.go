@@ -34,10 +34,10 @@ func (v *validator) respond(route *Route) {
 		case isFraming(name):
 			v.errorf(&r.Headers, CodeRouteAnswer, "", "header %q is set by the proxy itself", name)
 		case !validField(value):
-			v.errorf(&r.Headers, CodeRouteAnswer, "", "header %q: the value holds a control character or outer space", name)
+			v.errorf(&r.Headers, CodeRouteAnswer, "", "header %q: the value has a control character or leading or trailing space", name)
 		case placeholder.IsIn(value):
 			v.errorf(&r.Headers, CodeRouteAnswer, "set it by filters: [headers: { response: { set: { NAME: VALUE } } }]",
-				"header %q: a placeholder is plain text here", name)
+				"header %q: placeholders are not expanded here", name)
 		}
 	}
 }
@@ -48,7 +48,7 @@ func (v *validator) respondText(r *Respond, route *Route) {
 	}
 	if r.hasType() {
 		v.errorf(&r.Headers, CodeRouteAnswer, "remove content-type, or write body without placeholders",
-			"text is always text/plain: with another type, a link could put a script into it")
+			"text is always text/plain: with another type, a crafted link could inject a script")
 	}
 	if problem, _ := r.Template.CacheProblem(nil, true); problem != "" && slices.ContainsFunc(route.Filters, isCache) {
 		v.errorf(&r.Text, CodeFilterOrder, "remove cache", "%s", problem)
@@ -61,7 +61,7 @@ func (v *validator) respondFile(r *Respond) {
 	case r.File == "" || strings.HasSuffix(r.File, "/") || placeholder.IsIn(r.File):
 		v.errorf(&r.File, CodeRouteAnswer, "for a folder, write files: /FOLDER in place of respond", "%q is not the name of one file", r.File)
 	case r.FileType() == "" && !r.hasType():
-		v.errorf(&r.File, CodeRouteAnswer, "add headers: { content-type: TYPE }", "the end of the name %q selects no type", r.File)
+		v.errorf(&r.File, CodeRouteAnswer, "add headers: { content-type: TYPE }", "the extension of %q does not determine a content type", r.File)
 	default:
 		r.named = new(v.fileAt(r.File, &r.File))
 	}

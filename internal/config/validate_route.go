@@ -22,7 +22,7 @@ func (v *validator) route(r *Route) {
 	for _, f := range r.Filters {
 		if f.role.Has(OnlyConnects | Certifies) {
 			v.errorNode(f.place, CodeFilterOrder, "move it to the filters of a listener",
-				"%s decides about connections, which have no route", f.Name)
+				"%s applies to connections, before a route is selected", f.Name)
 		}
 	}
 	v.action(r)
@@ -63,12 +63,12 @@ func (v *validator) retry(r *Route) {
 	}
 	switch at := &r.Retry.Status; {
 	case slices.ContainsFunc(*at, func(s StatusRange) bool { return s.From < 400 }):
-		v.errorf(at, CodeRetry, `such as "502-504"`, "only responses with a status from 400 on can be retried")
+		v.errorf(at, CodeRetry, `such as "502-504"`, "only responses with a status of 400 or above can be retried")
 	case len(*at) > 0 && r.Retry.Attempts < 2:
-		v.errorf(at, CodeRetry, "two attempts at least", "no other attempt follows a response with this status")
+		v.errorf(at, CodeRetry, "set at least two attempts", "a response with this status would not be retried")
 	}
 	if at := &r.Timeout.Attempt; v.has(at) && (r.Retry.Attempts < 2 || !slices.Contains(r.Retry.On, "timeout")) {
-		v.errorf(at, CodeRetry, "two attempts at least, and timeout in retry.on", "no other attempt follows one that takes longer than this")
+		v.errorf(at, CodeRetry, "set at least two attempts, and add timeout to retry.on", "an attempt that exceeds this timeout would not be retried")
 	}
 }
 
@@ -85,7 +85,7 @@ func (v *validator) action(r *Route) {
 		}
 		v.errorf(r, CodeRouteAction, "add one of pool, split, redirect, respond, files", "this route does nothing")
 	default:
-		v.errorf(r, CodeRouteAction, "keep one of pool, split, redirect, respond, files", "this route does %d things", n)
+		v.errorf(r, CodeRouteAction, "keep one of pool, split, redirect, respond, files", "this route has %d actions", n)
 	}
 }
 
@@ -140,7 +140,7 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 			v.errorNode(f.place, CodeFilterOrder, "remove one", "this route has a second %s", f.Name)
 		case f.IsConditional():
 			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
-				"the condition of %s would decide by one request about the response that cache stores for all", f.Name)
+				"the condition of %s would let one request shape the response that the cache serves to all clients", f.Name)
 		}
 	}
 }
@@ -242,7 +242,7 @@ func (v *validator) redirect(r *Redirect, paths []string) {
 		v.errorf(r, CodeRouteAnswer, "add scheme, host or path", "this redirect changes nothing: it would loop")
 	}
 	if r.MergeSlashes && v.has(&r.Path) {
-		v.errorf(&r.MergeSlashes, CodeRouteAnswer, "remove one of them", "merge_slashes is for the path of the request, and path replaces that")
+		v.errorf(&r.MergeSlashes, CodeRouteAnswer, "remove one of them", "merge_slashes applies to the request's path, which path replaces")
 	}
 	r.HostTemplate = v.template(&r.Host, placeholder.RedirectHost, CodeRouteAnswer, nil)
 	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths))

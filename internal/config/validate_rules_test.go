@@ -51,7 +51,7 @@ func TestEveryRuleHasABadFile(t *testing.T) {
 // their test.
 var elsewhere = []string{
 	"file %q was not read",                                                   // a fault of lbd: the supervisor sends what Config.Files lists
-	"the document has more than %d words and marks",                          // TestLargeDocumentsEndSoon: half a million lines
+	"the document has more than %d YAML tokens",                              // TestLargeDocumentsEndSoon: half a million lines
 	"%s holds no valid keys: %v",                                             // of cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
 	"holds an encrypted key",                                                 // TestErrorsAboutPEMFilesNameTheCause
 	"has its chain in the wrong order",                                       // the same
@@ -62,7 +62,7 @@ var elsewhere = []string{
 	"the file lists nothing",                                                 // of a pool that discovers from a file (discover/file_test.go)
 	"a key or value has more than %d bytes",                                  // TestAListOfBackendsHasShortWordsAndLittleDepth
 	"the list has more than %d backends",                                     // the same
-	"values nest deeper than in a list of backends",                          // the same
+	"values are nested too deeply for a list of backends",                    // the same
 }
 
 // allRules reads the source: a rule is a code with the message that follows it.

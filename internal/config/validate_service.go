@@ -50,7 +50,7 @@ func (v *validator) service(s *Service) {
 	case !a.IsValid(): // reported
 	case a.IsUnspecified() || a.IsLoopback() || a.IsMulticast() || a.IsLinkLocalUnicast():
 		v.errorf(&s.Bind, CodeServiceBind, "give it an address of its own, which the network routes to this node",
-			"service %q cannot be at %s: its packets go on to backends that have the same address", s.Name, a)
+			"service %q cannot be at %s: its packets are forwarded to backends, which must have the same address", s.Name, a)
 	case v.config.Fastpath.Mode == lb.FastpathOff:
 		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.mode to auto", "service %q needs the fast path, and fastpath.mode is off", s.Name)
 	case len(v.config.Fastpath.Interfaces) == 0:
@@ -150,7 +150,7 @@ func (v *validator) serviceBackends(s *Service, p *Pool) {
 	for _, b := range p.Backends {
 		if strings.HasPrefix(b.Address, "unix:") {
 			v.errorf(&s.Pool, CodeServicePool, "give the service a pool of its own",
-				"service %q sends packets, and backend %s%s is a socket's path", s.Name, b.Address, inPool(p.Name))
+				"service %q sends packets, but backend %s%s is a Unix socket", s.Name, b.Address, inPool(p.Name))
 			return
 		}
 		if at, err := netip.ParseAddrPort(b.Address); err == nil && s.IsNAT() && s.Bind.Addr().IsValid() && !v.natBackend(s, at) {

@@ -25,7 +25,7 @@ func (v *validator) noteShadowed() {
 			}
 		}
 		if by != nil {
-			v.noteIn(r, wholeRoute, "write it before that one", "this route gets no request: the one on line %s matches all of them", LineIn(by.File, by.Line))
+			v.noteIn(r, wholeRoute, "write it before that one", "this route gets no request: the route on line %s already matches all of them", LineIn(by.File, by.Line))
 		}
 		for _, path := range r.Match.Paths() {
 			for _, host := range hostsOf(r) {

@@ -69,7 +69,7 @@ func (d *decoder) value(n ast.Node, v reflect.Value, f field) {
 		return
 	}
 	if d.depth == maxDepth {
-		d.errorf(n, CodeTooDeep, "", "values nest deeper than %d levels", maxDepth)
+		d.errorf(n, CodeTooDeep, "", "values are nested deeper than %d levels", maxDepth)
 		return
 	}
 	d.depth++
@@ -166,7 +166,7 @@ func (d *decoder) scalar(n ast.Node, v reflect.Value, f field, read reader) {
 		return
 	}
 	if name := hintForVariable(d.path, text); name != "" {
-		d.errorf(n, CodeText, hintForValue("variable", name, ""), "%s: %s is a variable of another proxy and plain text here", f.title(), name)
+		d.errorf(n, CodeText, hintForValue("variable", name, ""), "%s: %s is a variable from another proxy, and is not expanded here", f.title(), name)
 	}
 }
 

@@ -54,7 +54,7 @@ func (d *document) read(text []byte) (*document, *Error) {
 func (d *document) load(text []byte) (string, *Error) {
 	if len(text) > maxDocument {
 		return "", &Error{Code: CodeTooLarge, File: d.file,
-			Message: fmt.Sprintf("the document has %d bytes; at most %d are read", len(text), maxDocument)}
+			Message: fmt.Sprintf("the document has %d bytes; the limit is %d", len(text), maxDocument)}
 	}
 	source := strings.ReplaceAll(strings.TrimPrefix(string(text), "\ufeff"), "\r\n", "\n")
 	d.lines = strings.Split(source, "\n")
@@ -64,7 +64,7 @@ func (d *document) load(text []byte) (string, *Error) {
 	}
 	if at := strings.IndexByte(source, '\r'); at >= 0 {
 		line := strings.Count(source[:at], "\n") + 1
-		return "", d.errorAt(line, 1, 1, CodeSyntax, "a carriage return stands alone in this line", "end lines with a line feed")
+		return "", d.errorAt(line, 1, 1, CodeSyntax, "this line has a carriage return without a line feed", "end lines with a line feed")
 	}
 	return source, nil
 }
@@ -111,7 +111,7 @@ func (d *document) setRoot(tree *ast.File) *Error {
 			return d.errorNode(doc.Body, CodeYAML, "YAML directives are not supported", "remove the line")
 		}
 		if d.root != nil {
-			return d.errorNode(doc.Body, CodeDocuments, "a second YAML document begins here; one file holds one", "remove the --- line")
+			return d.errorNode(doc.Body, CodeDocuments, "a second YAML document begins here; a file may hold only one", "remove the --- line")
 		}
 		d.root = doc.Body
 	}
@@ -155,13 +155,13 @@ func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
 			t.Position.Line = lineWith(gaps, t.Position.Line)
 			d.tokenLines = append(d.tokenLines, int32(t.Position.Line))
 			if nested.tooDeep(t) {
-				return nil, d.errorToken(t, CodeTooDeep, fmt.Sprintf("values nest deeper than %d levels", maxDepth), "")
+				return nil, d.errorToken(t, CodeTooDeep, fmt.Sprintf("values are nested deeper than %d levels", maxDepth), "")
 			}
 		}
 		tokens.Add(some...)
 		if len(tokens) > maxTokens {
-			return nil, d.errorToken(tokens[maxTokens], CodeTooLarge, fmt.Sprintf("the document has more than %d words and marks", maxTokens),
-				"routes do not count if each begins a line with a dash, and none has an alias")
+			return nil, d.errorToken(tokens[maxTokens], CodeTooLarge, fmt.Sprintf("the document has more than %d YAML tokens", maxTokens),
+				"routes do not count towards the limit if each starts on its own line with a dash, and none uses an alias")
 		}
 	}
 }
@@ -242,7 +242,7 @@ func syntaxHint(message string) string {
 	case strings.Contains(message, "unexpected key name"):
 		return "give the value above a key, as in - address: 10.0.0.1:80"
 	case strings.Contains(message, "value is not allowed in this context"):
-		return "look at the indentation"
+		return "check the indentation"
 	}
 	return ""
 }
@@ -277,9 +277,9 @@ func (r *resolver) Visit(n ast.Node) ast.Visitor {
 		if value == nil && r.err == nil {
 			hint := nearest(name, keys(r.named))
 			if !validName(name) { // such as *.example
-				hint = fmt.Sprintf("write %q: text that begins with * stands in quotes", "*"+name)
+				hint = fmt.Sprintf("write %q: text that begins with * needs quotes", "*"+name)
 			}
-			r.err = r.doc.errorNode(n, CodeAlias, fmt.Sprintf("no anchor %q stands before this alias", name), hint)
+			r.err = r.doc.errorNode(n, CodeAlias, fmt.Sprintf("no anchor %q is defined before this alias", name), hint)
 		}
 		r.doc.anchors[n] = value
 		return nil
@@ -294,7 +294,7 @@ func (d *document) checkExpansion() *Error {
 	if _, expanded := e.count(d.root); expanded <= maxExpanded {
 		return nil
 	}
-	return d.errorNode(e.largest, CodeTooDeep, fmt.Sprintf("aliases stand for more than %d values", maxExpanded), "")
+	return d.errorNode(e.largest, CodeTooDeep, fmt.Sprintf("aliases expand to more than %d values", maxExpanded), "")
 }
 
 // expansion counts values: those that stand in the text, and those that

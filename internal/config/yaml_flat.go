@@ -35,7 +35,7 @@ func (d *document) checkFlat(tokens token.Tokens) *Error {
 		}
 		innerList := t.Type == token.SequenceEntryType && t.Position.Column != dashColumn
 		if nested.tooDeep(t) || innerList || t.Type == token.MappingKeyType || nested.flow > maxFlatDepth || len(nested.blocks) > maxFlatDepth {
-			return d.errorToken(t, CodeTooDeep, "values nest deeper than in a list of backends", "list addresses, or mappings with the key address")
+			return d.errorToken(t, CodeTooDeep, "values are nested too deeply for a list of backends", "list addresses, or mappings with the key address")
 		}
 	}
 	return nil

@@ -27,7 +27,7 @@ func (s Spec) encode(value any) ([]byte, error) {
 		return nil, err
 	}
 	if len(body) > maxJSON {
-		return nil, fmt.Errorf("the value has %d bytes of JSON, at most %d are possible", len(body), maxJSON)
+		return nil, fmt.Errorf("the value has %d bytes of JSON; the limit is %d", len(body), maxJSON)
 	}
 	if s.Compressed {
 		var b bytes.Buffer
@@ -43,7 +43,7 @@ func (s Spec) encode(value any) ([]byte, error) {
 		body = append(binary.BigEndian.AppendUint32(header, crc32.ChecksumIEEE(body)), body...)
 	}
 	if limit := s.records() * MaxRecordSize; len(body) > limit {
-		return nil, fmt.Errorf("the value has %d bytes, at most %d are possible", len(body), limit)
+		return nil, fmt.Errorf("the value has %d bytes; the limit is %d", len(body), limit)
 	}
 	return body, nil
 }

@@ -43,7 +43,7 @@ func ParseClient(text string) (netip.Prefix, error) {
 	}
 	network, err := netip.ParsePrefix(text)
 	if err != nil {
-		return network, fmt.Errorf("%q is no address or network, such as 203.0.113.66 or 203.0.113.0/24", text)
+		return network, fmt.Errorf("%q is not an address or network, such as 203.0.113.66 or 203.0.113.0/24", text)
 	}
 	return network.Masked(), nil
 }

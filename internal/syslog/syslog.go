@@ -28,7 +28,7 @@ func Parse(text string) (Server, error) {
 	case text == "syslog":
 		return Server{"unix", "/dev/log"}, nil
 	case network == "unix" && (!strings.HasPrefix(path, "/") || len(path) > 107):
-		return Server{}, errors.New("the path of a socket is absolute, and has at most 107 bytes")
+		return Server{}, errors.New("a socket path must be absolute and at most 107 bytes long")
 	case network == "unix":
 		return Server{network, path}, nil
 	case network != "udp" && network != "tcp":

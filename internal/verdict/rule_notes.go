@@ -14,7 +14,7 @@ func (r *Report) notes() []string {
 		route := r.Routes[name]
 		n := route.Requests.newest()
 		if rate := r.steadyRate(&route.Served, n); r.span(n) >= minSilence && r.span(n) <= maxNoteAge && rate*r.span(n).Seconds() >= minMissing {
-			silent = append(silent, fmt.Sprintf("%s has had no request for %s, after %s%s; if that is unexpected, check DNS and the way to the listener",
+			silent = append(silent, fmt.Sprintf("%s has had no request for %s, after %s%s; if that is unexpected, check DNS and the network path to the listener",
 				routeSubject(name), r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
 		}
 		route.Served.subtract(&route.Redirected)

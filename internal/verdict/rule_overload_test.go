@@ -17,8 +17,8 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 		sent, active int
 		text, do     string
 	}{
-		{stats.Overload{Waiting: 400, Adaptive: true}, 300, 20, "240 requests a second come, and it serves 120; 200 wait in lbd; the heaviest clients: 192.0.2.1 (60 %)", "rate_limit"},
-		{stats.Overload{InBackends: true}, 600, 500, "240 requests a second come, and it serves 120; 1000 wait in the backends", "adaptive: true"},
+		{stats.Overload{Waiting: 400, Adaptive: true}, 300, 20, "240 requests a second arrive, and it serves 120; 200 wait in lbd; the heaviest clients: 192.0.2.1 (60 %)", "rate_limit"},
+		{stats.Overload{InBackends: true}, 600, 500, "240 requests a second arrive, and it serves 120; 1000 wait in the backends", "adaptive: true"},
 		{stats.Overload{Waiting: 40, Adaptive: true}, 300, 20, "", ""}, // a short queue
 		{stats.Overload{InBackends: true}, 300, 3, "", ""},             // it has drained
 	} {

@@ -249,8 +249,8 @@ func TestWhatAMiddlewareCannotHaveFailsLoudly(t *testing.T) {
 		{"added a body to a request", 0, 500, func(w W, r R, next H) { r.Body = io.NopCloser(strings.NewReader("x")); next.ServeHTTP(w, r) }},
 		{"changed the length of the request's", 2, 500, func(w W, r R, next H) { r.Body = io.NopCloser(strings.NewReader("long")); next.ServeHTTP(w, r) }},
 		{"changed the length of the response's", 5, 0, func(w W, r R, next H) { next.ServeHTTP(&wrapper{ResponseWriter: w, to: io.MultiWriter(w, w)}, r) }},
-		{"wrote a body that the response", 0, 500, func(w W, r R, next H) { next.ServeHTTP(w, r); io.WriteString(w, "footer") }},
-		{"wrote a body that the response", 5, 200, func(w W, r R, next H) { next.ServeHTTP(w, r); io.WriteString(w, "footer") }},
+		{"wrote a body to a response", 0, 500, func(w W, r R, next H) { next.ServeHTTP(w, r); io.WriteString(w, "footer") }},
+		{"wrote a body to a response", 5, 200, func(w W, r R, next H) { next.ServeHTTP(w, r); io.WriteString(w, "footer") }},
 		{"panicked", 0, 500, func(W, R, H) { panic("out of cheese") }},
 	} {
 		t.Run(c.want, func(t *testing.T) {
@@ -262,7 +262,7 @@ func TestWhatAMiddlewareCannotHaveFailsLoudly(t *testing.T) {
 	twice := observe(nil)
 	res, _ := send(start(t, "", twice, twice, handle(echo)).URL, nil)
 	equal(t, res.StatusCode, 500)
-	logged.expect(t, "is twice among the filters of")
+	logged.expect(t, "appears twice among the filters of")
 }
 
 func TestABackendThatRespondsEarlyGetsNoTruncatedUpload(t *testing.T) {

@@ -19,7 +19,7 @@ var (
 	errLeftNext       = &misuse{"returned before next did", "use the route's timeout, or " + wrapHandler}
 	errLostContext    = &misuse{"gave next a context that is not derived from the request's", "derive it from r.Context()"}
 	errWroteEarly     = &misuse{"began a response and also called next", "return after the response, or " + wrapHandler}
-	errAddsBody       = &misuse{"wrote a body that the response has no place for", wrapHandler}
+	errAddsBody       = &misuse{"wrote a body to a response that cannot have one", wrapHandler}
 	errStatus         = &misuse{"changed a status from or to 101, 204 or 304", wrapHandler}
 	errMethod         = &misuse{"changed a method from or to HEAD or CONNECT", wrapHandler}
 	errPicks          = &misuse{"set URL.Host, which selects no backend", "use a filter with a Pick phase"}
@@ -29,10 +29,10 @@ var (
 	errTooMuch        = &misuse{"produced more than 8 MiB at once", wrapHandler}
 	errTooSlow        = &misuse{"did not continue within timeout.request", "raise that timeout; to stream a response of its own, " + wrapHandler}
 	errReadsTooMuch   = &misuse{"read more of the body than the proxy holds", "set MaxBody or a larger ReadBody in its filter, or " + wrapHandler}
-	errReadsLate      = &misuse{"read the body after it had given that to next", "read it before the call of next"}
+	errReadsLate      = &misuse{"read the body after passing it to next", "read it before calling next"}
 	errReadOtherBody  = &misuse{"read a body that an earlier filter changes", "put it first, or chain both in one call of nethttp.Middleware"}
 	errAddsUpload     = &misuse{"added a body to a request without one", wrapHandler}
 	errRequestLength  = &misuse{"changed the length of the request's body", "set r.ContentLength to -1"}
 	errResponseLength = &misuse{"changed the length of the response's body", "delete Content-Length in WriteHeader"}
-	errUsedTwice      = &misuse{"is twice among the filters of a request", "remove one, or call nethttp.Middleware for each"}
+	errUsedTwice      = &misuse{"appears twice among the filters of a request", "remove one, or call nethttp.Middleware for each"}
 )

@@ -90,7 +90,7 @@ type meter struct {
 }
 
 // errTooManyRequests ends an order that needs more requests than usual.
-var errTooManyRequests = errors.New("the order needs more requests than the CA should get")
+var errTooManyRequests = errors.New("the order has exceeded its limit of requests to the CA")
 
 // client returns a client for the directory of the configuration.
 func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {

@@ -113,7 +113,7 @@ func (t *attempt) removeRecords(ctx context.Context) {
 	defer cancel()
 	for _, r := range t.records {
 		if err := t.changeRecord(ctx, r, false); err != nil && r.created {
-			t.m.o.Log.Warn("a DNS record of a challenge stays", "err", errorText(err))
+			t.m.o.Log.Warn("a DNS challenge record was not removed", "err", errorText(err))
 		}
 	}
 }

@@ -120,7 +120,7 @@ func TestUpdatesAreSignedWithTheAlgorithmOfTheKey(t *testing.T) {
 		{Key: "hmac-md5", Algorithm: "hmac-md5", KeyFile: tsigSecret}:     "<nil>",
 		{Key: "hmac-md5", KeyFile: tsigSecret}:                            "set algorithm",
 		{Key: "hmac-sha1", Algorithm: "hmac-sha256", KeyFile: tsigSecret}: "no key hmac-sha1 with hmac-sha256 (BADKEY)",
-		{Key: "hmac-sha384", KeyFile: "b3RoZXI="}:                         "another secret",
+		{Key: "hmac-sha384", KeyFile: "b3RoZXI="}:                         "secret differs",
 		{Key: "hmac-sha384", KeyFile: "key a {"}:                          "only the secret",
 	}
 	for _, a := range algorithms {

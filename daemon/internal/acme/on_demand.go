@@ -145,7 +145,7 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 // client network's share of either.
 func room(all []*order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
 	if len(all) >= most {
-		return fmt.Errorf("there are %d certificates on demand already; list wildcards for domains of your own", len(all))
+		return fmt.Errorf("there are already %d on-demand certificates; use wildcards for your own domains", len(all))
 	}
 	if hasItsShare(all, network, most) {
 		return fmt.Errorf("client %s has used its share of the %d certificates on demand; request the domain from another address", network, most)

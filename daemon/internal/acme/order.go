@@ -118,7 +118,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	t.state.Next = m.now().Add(t.pause()).UTC()
 	if err := t.save(); err != nil {
 		m.noteUnsaved(id)
-		m.failed(names, err, "free disk space; lbd orders nothing that it cannot save", before.Next.Sub(m.now()))
+		m.failed(names, err, "free disk space; lbd does not order a certificate that it cannot save", before.Next.Sub(m.now()))
 		return
 	}
 	limited, cancel := context.WithTimeout(ctx, orderTimeout)

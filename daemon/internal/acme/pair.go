@@ -62,7 +62,7 @@ func encodeKey(key *ecdsa.PrivateKey) []byte {
 func decodeKey(text string) (*ecdsa.PrivateKey, error) {
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
-		return nil, errors.New("read a key: there is no PEM in it")
+		return nil, errors.New("read a key: no PEM block found")
 	}
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {

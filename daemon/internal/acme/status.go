@@ -104,7 +104,7 @@ const failuresForProblem = 3
 // Problems reports certificates that cannot be obtained or renewed, an unwritable disk and a wrong clock.
 func (m *Manager) Problems() (all []api.Problem) {
 	if err := m.storage.unwritable(); err != nil {
-		all = append(all, api.Problem{Subject: "certificates", Text: "this node orders and renews none: " + err.Error(), Do: "free disk space, or give lbd write permission"})
+		all = append(all, api.Problem{Subject: "certificates", Text: "this node cannot order or renew certificates: " + err.Error(), Do: "free disk space, or give lbd write permission"})
 	}
 	if skew := m.ca.skew(); skew != 0 {
 		all = append(all, api.Problem{Subject: "clock", Text: fmt.Sprintf("differs from that of the CA by %s; renewals use the time of the CA", skew.Abs().Round(time.Second)),

@@ -396,7 +396,7 @@ func firstOf(secrets [][]byte) []byte {
 	return secrets[0]
 }
 
-var errSecret = errors.New("it is encrypted with another key of the cluster")
+var errSecret = errors.New("it is encrypted with a different cluster key")
 
 func seal(text, secret []byte) []byte { return sealer(secret).Seal(nil, nil, text, nil) }
 

@@ -55,7 +55,7 @@ func (m *Manager) sendUpdate(ctx context.Context, client *dns.Client, u *config.
 		case dns.RcodeBadKey:
 			continue
 		case dns.RcodeBadSig:
-			return nil, fmt.Errorf("the server has another secret than %s for the key %s (BADSIG)", u.KeyFile, u.Key)
+			return nil, fmt.Errorf("the server's secret differs from %s for the key %s (BADSIG)", u.KeyFile, u.Key)
 		case dns.RcodeBadTime:
 			return nil, errors.New("the clocks of the server and of this node differ (BADTIME)")
 		}

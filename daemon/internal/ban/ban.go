@@ -37,7 +37,7 @@ const (
 
 // Errors of commands.
 var (
-	ErrFull     = errors.New("the table of bans is full; removed bans count until their former end")
+	ErrFull     = errors.New("the ban table is full; a removed ban still counts until the time when it would have expired")
 	ErrNotFound = errors.New("no such ban")
 )
 
@@ -166,7 +166,7 @@ func (c *Controller) Accept(change Change) error {
 		switch is := c.table[e.key].Until > now.UnixMilli(); {
 		case is == (e.Until != 0):
 		case e.Until != 0 && e.Until <= now.UnixMilli():
-			return fmt.Errorf("the ban has ended by its clock, which shows %s", now.UTC().Format(time.RFC3339))
+			return fmt.Errorf("the ban has already expired by that node's clock, which shows %s", now.UTC().Format(time.RFC3339))
 		default:
 			return errors.New("it has a conflicting command for this network, or no room; repeat the command")
 		}

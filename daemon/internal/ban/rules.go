@@ -212,7 +212,7 @@ func (c *Controller) stoppedRules() (all []api.Problem) {
 			all = append(all, api.Problem{
 				Subject: "protect",
 				Text:    fmt.Sprintf("the ban rule %s has stopped and lifted its recent bans, because %d %% of the active clients got %s", name, r.percent, r.reason),
-				Do:      fmt.Sprintf("look for a fault of the site; the rule resumes %d minutes after it. If these clients are attackers, raise protect.ban.%s.max_banned", sampleMinutes, name),
+				Do:      fmt.Sprintf("check whether the site is failing; the rule resumes %d minutes after the failures end. If these clients are attackers, raise protect.ban.%s.max_banned", sampleMinutes, name),
 			})
 		}
 	}

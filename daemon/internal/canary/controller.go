@@ -76,7 +76,7 @@ type State struct {
 func NewController(first *config.Config, o Options) (c *Controller, warning string) {
 	c = &Controller{o: o, started: o.Now(), wake: make(chan struct{}, 1)}
 	if warning = o.DataDir.Load(canariesFile, &c.set); warning != "" {
-		warning += "; canaries begin with their first step, unless another node has their state"
+		warning += "; canaries restart from their first step, unless another node has their state"
 		c.set = Set{}
 	}
 	c.set.Configure(first.Canaries(), o.Now())

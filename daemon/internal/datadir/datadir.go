@@ -269,7 +269,7 @@ func (s Dir) OwnSeed() (seed [16]byte, warnings []string) {
 	}
 	rand.Read(seed[:]) // it never returns an error
 	if err := s.Save(filepath.Base(s.seed()), hex.EncodeToString(seed[:])); err != nil {
-		warnings = append(warnings, fmt.Sprintf("save the seed of the row hash: %v; the next start creates another one", err))
+		warnings = append(warnings, fmt.Sprintf("save the seed of the row hash: %v; the next start will create a different seed", err))
 	}
 	return seed, warnings
 }

@@ -305,7 +305,7 @@ func TestServiceRecordsGivePortsWeightsAndBackups(t *testing.T) {
 	answer, err := s.Find(t.Context())
 	got, skipped := textOf(answer.Backends), fmt.Sprint(answer.Skipped)
 	if got != "10.0.0.3:8080*1000, 10.0.0.3:8081*1, [fd00::2]:8080*500 backup" || err != nil ||
-		!strings.Contains(skipped, "SERVFAIL; its last addresses stay") || !strings.Contains(skipped, "target gone.internal.") {
+		!strings.Contains(skipped, "SERVFAIL; lbd keeps its last addresses") || !strings.Contains(skipped, "target gone.internal.") {
 		t.Errorf("with a target that fails: found %s, skipped %s, %v", got, skipped, err)
 	}
 	// Additional records make a lookup of addresses unnecessary.

@@ -69,7 +69,7 @@ func followFunc(ctx context.Context, find public.DiscoverFunc, learn func(Answer
 				return fmt.Errorf("%.500v", err)
 			}
 			if !hasSet {
-				return errors.New("the function has returned without a call of set")
+				return errors.New("the function returned without calling set")
 			}
 			return nil
 		case <-ctx.Done():

@@ -83,7 +83,7 @@ type (
 // Find lists the endpoint slices of the service.
 func (k *kubernetes) Find(ctx context.Context) (Answer, error) {
 	if len(k.api.urls) == 0 {
-		return Answer{}, errors.New("lbd does not run in a pod; set discover.url to that of the API server")
+		return Answer{}, errors.New("lbd is not running in a pod; set discover.url to the URL of the API server")
 	}
 	if err := k.api.load(); err != nil {
 		return Answer{}, err

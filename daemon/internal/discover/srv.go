@@ -133,7 +133,7 @@ func (t *target) addTo(out *Answer, all []*target) {
 	out.Good = min(out.Good, t.good)
 	switch {
 	case t.err != nil && t.addresses != nil:
-		out.skip("target "+t.Target, fmt.Errorf("%w; its last addresses stay", t.err))
+		out.skip("target "+t.Target, fmt.Errorf("%w; lbd keeps its last addresses", t.err))
 	case t.err != nil:
 		out.Good = min(out.Good, backOffTo)
 		out.skip("target "+t.Target, t.err)

@@ -354,7 +354,7 @@ func TestRecoverUsesTheNewestIntactBackupIfTheDataIsLost(t *testing.T) {
 	a.powerOff()
 	must(t, os.RemoveAll(filepath.Join(data, "member", "wal")))
 	a.start()
-	s.await("the status names the damage", func() bool { return strings.Contains(a.Status().Local, "log of the member is missing") })
+	s.await("the status names the damage", func() bool { return strings.Contains(a.Status().Local, "member's log is missing") })
 	source, err := a.Recover(t.Context())
 	if err != nil || !strings.Contains(source, "backup") {
 		t.Fatalf("Recover returns %q, %v", source, err)

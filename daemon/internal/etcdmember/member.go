@@ -117,7 +117,7 @@ func (m *Manager) inspect() {
 	case m.outdated.IsZero():
 		m.outdated = time.Now()
 	case m.mayRestart():
-		m.note("store.restart", "%s gets new keys, a new address or a new program", binaryName)
+		m.note("store.restart", "%s gets new keys, a new address or a new binary", binaryName)
 		m.stopProcess()
 	}
 }
@@ -225,7 +225,7 @@ func (m *Manager) leaving() bool {
 // unfit returns the reason why this node cannot start a new member, or nil.
 func (m *Manager) unfit() error {
 	if m.address.Port() > math.MaxUint16-peerOffset {
-		return fmt.Errorf("the store needs the ports up to %d after that of cluster.bind: choose a lower one", peerOffset)
+		return fmt.Errorf("the store needs the ports up to %d, which follow the port of cluster.bind: choose a lower port there", peerOffset)
 	}
 	if err := checkSpace(m.o.DataDir, joinSpace); err != nil {
 		return err

@@ -43,7 +43,7 @@ func (m *Manager) runUpkeep(ctx context.Context) {
 			err := errors.Join(u.shrink(bounded, v.own, smallDatabase), m.backUp(bounded, v.own, &u))
 			cancel()
 			if err != nil && ctx.Err() == nil {
-				m.o.Log.Warn("upkeep of the store", "err", err)
+				m.o.Log.Warn("maintain the store", "err", err)
 			}
 		}
 	}

@@ -225,7 +225,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 		if b.Health == lb.Down.String() && !b.Drain && !b.Disable && !b.Standby {
 			do := "fix the backend, or run lbctl backend drain " + b.ID
 			if byRole[b.Pool] {
-				do = "fix the backend, unless it is a standby; do not drain it, or it cannot take over"
+				do = "fix the backend, unless it is a standby; do not drain a standby, or it cannot take over"
 			}
 			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: cmp.Or(b.CheckFix, do)})
 		}

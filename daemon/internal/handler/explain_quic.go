@@ -24,14 +24,14 @@ func (e *explanation) quicID(q admin.ExplainRequest) error {
 		return badRequest("no listener has `http3: true`, so this node reads no connection IDs")
 	}
 	if len(id) != quicid.Len {
-		e.out.Verdict = fmt.Sprintf("the ID has %d bytes, and those of lbd have %d: use the destination ID of a client's packet after the handshake", len(id), quicid.Len)
+		e.out.Verdict = fmt.Sprintf("the ID has %d bytes, but lbd's IDs have %d: use the destination ID from a client packet sent after the handshake", len(id), quicid.Len)
 		return nil
 	}
 	target, ours := quicid.NewKey(secret).Target([quicid.Len]byte(id))
 	nodes := append([]api.Peer{{Member: steering.Member{Name: e.s.Name}}}, e.s.Peers...)
 	at := slices.IndexFunc(nodes, func(p api.Peer) bool { return quicid.Node(secret, p.Name) == target.Node })
 	if !ours || at < 0 {
-		e.out.Verdict = "the ID names no known node: a packet of a handshake goes to the owner of its row, and a later one gets a stateless reset"
+		e.out.Verdict = "the ID names no known node: a handshake packet goes to the owner of its row, and any later packet gets a stateless reset"
 		return nil
 	}
 	e.out.QUIC = &admin.QUICTarget{Node: nodes[at].Name, Socket: int(target.Socket)}

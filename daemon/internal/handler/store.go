@@ -75,7 +75,7 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 		out.Notes = append(out.Notes[:len(out.Notes):len(out.Notes)], "the store has a quorum without its voters on "+names)
 	case s.Quorum:
 	case s.External:
-		p.Do = "check the etcd of cluster.store, and the way to it"
+		p.Do = "check the etcd in cluster.store, and the network path to it"
 	case down != nil:
 		p.Do = "start or reconnect " + names + "; if they are lost for good, run `lbctl cluster recover` on a remaining voter"
 	default:
@@ -86,7 +86,7 @@ func addStore(out *admin.Status, s *api.StoreStatus) {
 	}
 	if _, voters := s.Voters(); s.Missing > 0 {
 		out.Problems = append(out.Problems, api.Problem{Subject: "store",
-			Text: fmt.Sprintf("has %d of %d voters, so the loss of one stops edits", voters, voters+s.Missing),
+			Text: fmt.Sprintf("has %d of %d voters, so losing one would stop edits", voters, voters+s.Missing),
 			Do:   "run `lbctl status` on the nodes without a vote, and open the TCP ports " + s.Ports + " between the nodes"})
 	}
 	if s.Local != "" {

@@ -64,7 +64,7 @@ func (q *queue) flush() {
 			_, _ = l.to.Write(l.text) // a log that cannot be written has no place to report it
 		}
 		if dropped > 0 {
-			slog.New(slog.NewTextHandler(lines[0].to, nil)).Warn("dropped lines, because the log was not read", "lines", dropped)
+			slog.New(slog.NewTextHandler(lines[0].to, nil)).Warn("dropped log lines, because nothing was reading the log", "lines", dropped)
 		}
 		q.mu.Lock()
 	}

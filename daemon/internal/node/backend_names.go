@@ -88,7 +88,7 @@ func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done fun
 // addresses.
 func (n *Node) checkOverriddenByName(c *config.Config, id lb.BackendID, cancels bool) error {
 	if name, ok := namedBackends(c)[id]; ok && cancels && n.backends.State().Has(name) && !n.backends.State().Has(id) {
-		return fail(Conflict, "repeat the command with "+name.String(), "backend %s has the override of its name", id)
+		return fail(Conflict, "repeat the command with "+name.String(), "backend %s has an override that was set on its host name", id)
 	}
 	return nil
 }

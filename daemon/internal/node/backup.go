@@ -59,7 +59,7 @@ func (n *Node) BackupOverrides() BackupOverrides {
 func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api.ChangeOptions) error {
 	for id, o := range from.Backends {
 		if o.Weight != nil && (*o.Weight < 0 || *o.Weight > api.MaxWeight) {
-			return fail(Invalid, "", "the backup has the weight %d for %s, at most %d is possible", *o.Weight, id, api.MaxWeight)
+			return fail(Invalid, "", "the backup has the weight %d for %s, but the maximum is %d", *o.Weight, id, api.MaxWeight)
 		}
 	}
 	err := n.saveOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {

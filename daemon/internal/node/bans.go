@@ -65,7 +65,7 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	s := n.Snapshot()
 	if why := s.banned.exemptions().conflict(r.Network); why != "" {
-		return nil, fail(Conflict, "ban other or smaller networks; the client behind a proxy has its own address in `lbctl top clients`", "%s cannot be banned: %s", r.Network, why)
+		return nil, fail(Conflict, "ban other or smaller networks; `lbctl top clients` shows the addresses of clients behind a proxy", "%s cannot be banned: %s", r.Network, why)
 	}
 	if bits := r.Network.Bits(); bits < widestBan4 || r.Network.Addr().Is6() && bits < widestBan6 {
 		return nil, fail(Conflict, "ban smaller networks, or add it to protect.block", "%s cannot be banned: a ban covers at most a /%d of IPv4, or a /%d of IPv6",
@@ -119,7 +119,7 @@ func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	var calls sync.WaitGroup
 	for i, p := range peers {
 		if all[i] = (api.NodeResult{Node: p.Name, State: api.BanDone}); p.State != api.PeerAlive {
-			all[i].State, all[i].Detail = api.BanUnreachable, "the node follows when it is reachable again"
+			all[i].State, all[i].Detail = api.BanUnreachable, "the node applies the change when it is reachable again"
 			continue
 		}
 		turns <- struct{}{}

@@ -30,7 +30,7 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	case errors.Is(err, canary.ErrUnknown):
 		return fail(NotFound, "`lbctl canary list` lists the canaries", "%v", err)
 	case errors.Is(err, canary.ErrEnded):
-		return fail(Conflict, "`lbctl canary restart "+o.Pool+"` begins with the first step", "%v", err)
+		return fail(Conflict, "`lbctl canary restart "+o.Pool+"` starts again from the first step", "%v", err)
 	case err != nil:
 		return fail(Invalid, "use pause, resume, promote, rollback or restart", "%v", err)
 	}

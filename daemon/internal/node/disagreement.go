@@ -125,7 +125,7 @@ func (d *disagreement) follow(own ConfigStatus, peers map[string]ConfigStatus, n
 		}
 		what := words.SomeOf(paths)
 		if paths[0] == sourcePart {
-			what = "its source: one side uses a file, and the other the shared configuration"
+			what = "its source: one node uses a file, and the other uses the shared configuration"
 		}
 		nodes[what], digests = append(nodes[what], name), digests+fmt.Sprint(name, peers[name].Parts, own.Parts)
 	}

@@ -143,7 +143,7 @@ func unansweredProblems(s *Snapshot) (all []api.Problem) {
 	for _, p := range s.Config.Pools {
 		if names := unansweredNames(p, s.Sources); names != nil && s.Serving && len(all) < words.MaxNamed {
 			all = append(all, api.Problem{Subject: "pool " + p.Name,
-				Text: "uses no backend after " + words.SomeOf(names) + ", whose lookup gets no answer, because that may be the one to write to",
+				Text: "uses no backend after " + words.SomeOf(names) + ", because that name does not resolve and may be the primary",
 				Do:   "repair DNS, add the name to /etc/hosts, or remove it from the pool"})
 		}
 	}
@@ -284,7 +284,7 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 			return append(out, api.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
 		}
 		if s.Err == nil {
-			out = append(out, api.Problem{Subject: "discovery " + s.Name, Do: "correct or remove this in the source; lbd follows all other entries",
+			out = append(out, api.Problem{Subject: "discovery " + s.Name, Do: "correct or remove this entry in the source; lbd uses all other entries",
 				Text: fmt.Sprintf("skips %s: %s", words.Plural(s.Skipped, "unusable record"), firstLine(s.Reasons))})
 			continue
 		}

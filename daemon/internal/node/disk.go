@@ -77,7 +77,7 @@ const diskPatience = 10 * time.Second
 // stops steering packets and then waits for its last writes. A write that fails promptly is harmless here, because it
 // delays nothing.
 func (n *Node) CheckDisk() error {
-	hangs := fail(NotReady, "check the disk, then repeat the command", "a write to %s has not ended after %v, so nothing was changed", n.dataDir.Path, diskPatience)
+	hangs := fail(NotReady, "check the disk, then repeat the command", "a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskPatience)
 	for end := time.Now().Add(diskPatience); !n.diskTests.TryLock(); time.Sleep(diskPatience / 100) {
 		if time.Now().After(end) {
 			return hangs

@@ -74,7 +74,7 @@ func (r running) keyPairs() (all []config.CertificateFiles) {
 func (d diskCopies) names() []string { return slices.Sorted(maps.Keys(d.differing)) }
 
 func (d diskCopies) String() string {
-	return "the shared configuration has another content of " + someFiles(d.names()) + " than the disk of this node, and stays in use"
+	return "the shared configuration has a different version of " + someFiles(d.names()) + " than the disk of this node, and stays in use"
 }
 
 func (d diskCopies) addTo(s *Snapshot) {

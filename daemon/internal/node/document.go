@@ -148,7 +148,7 @@ func (lc *Lifecycle) checkAdoption() error {
 	for _, p := range s.Peers {
 		if p.State != api.PeerLeft && s.ConfigStatuses[p.Name].Listens {
 			return fail(Conflict, "run `lbctl config adopt` on "+p.Name,
-				"%s has neither listeners nor services, so its adoption would remove those of %s", s.running.file, p.Name)
+				"%s has neither listeners nor services, so adopting it would remove those of %s", s.running.file, p.Name)
 		}
 	}
 	return nil

@@ -199,7 +199,7 @@ func (lc *Lifecycle) fetch(ctx context.Context, p proposal, own *sharedfiles.Set
 			return nil, nil, err
 		}
 		if len(piece) == 0 {
-			return nil, nil, fmt.Errorf("node %s sent an empty piece", p.From)
+			return nil, nil, fmt.Errorf("node %s sent an empty chunk", p.From)
 		}
 		data = append(data, piece...)
 	}

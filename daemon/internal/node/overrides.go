@@ -145,7 +145,7 @@ func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 // Dismiss treats an unreachable node as if it had left, so that commands no longer report it.
 func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
 	if !slices.Contains(n.Unreachable(), name) {
-		return fail(NotFound, "a live node leaves by `lbctl node leave` there", "there is no unreachable node %q", name)
+		return fail(NotFound, "to remove a live node, run `lbctl node leave` on it", "there is no unreachable node %q", name)
 	}
 	if err := checkMatch(a, n.snapshot.Load().Generation); err != nil || a.DryRun {
 		return err

@@ -183,7 +183,7 @@ func (n *Node) countPinnedFlows() (m PinnedFlows) {
 }
 
 func (m PinnedFlows) excessText() string {
-	return fmt.Sprintf("%d connections whose rows have moved exceed the limit of published flows; "+
+	return fmt.Sprintf("%d connections whose rows have moved exceed the limit of pinned flows; "+
 		"each of them is lost if two more nodes take over its row", m.Excess)
 }
 

@@ -24,7 +24,7 @@ func (lc *Lifecycle) saveVerdict(now, then running, harm config.Errors) {
 		record = append(editID(now.settings, then.settings), harm.Public()...)
 	}
 	if err := lc.dataDir.WriteRefused(record); err != nil {
-		lc.log.Warn("the next start will not know whether this reload was refused", "err", err)
+		lc.log.Warn("the next start will not know whether this reload was rejected", "err", err)
 	}
 }
 
@@ -35,5 +35,5 @@ func checkRefused(dir datadir.Dir, from, to []byte) error {
 	if !found {
 		return nil
 	}
-	return fail(Rejected, "fix the cause", "the change is refused: %s", harm)
+	return fail(Rejected, "fix the cause", "the change is rejected: %s", harm)
 }

@@ -132,7 +132,7 @@ func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
 // checkUpgrade catches most of the errors that would make new processes fail, before lbd starts any.
 func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error {
 	if _, err := lc.dataDir.Read(now.generation); err != nil {
-		return because(err, Unwritable, datadir.WriteHint, "the reload needs new processes, and could not return to generation %s if they fail", now.name())
+		return because(err, Unwritable, datadir.WriteHint, "the reload needs new processes, and lbd could not return to generation %s if they failed", now.name())
 	}
 	return lc.rehearse(ctx, now, then)
 }

@@ -77,10 +77,10 @@ func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) e
 	if e.action == reloadAction { // SIGHUP cannot carry --force, so name the command that can
 		hint = "run `lbctl config reload --force` if that is intended"
 		if names := lc.heldBackFiles(then); names != nil {
-			hint += ", which also applies the refused content of " + someFiles(names)
+			hint += ", which also applies the rejected content of " + someFiles(names)
 		}
 	}
-	return fail(Rejected, harm[0].Hint+"; or "+hint, "the change is refused: %s. %s", harm.Public(), unchanged(now.name()))
+	return fail(Rejected, harm[0].Hint+"; or "+hint, "the change is rejected: %s. %s", harm.Public(), unchanged(now.name()))
 }
 
 // heldBackFiles returns the files on disk whose new contents only a forced reload would apply.

@@ -171,7 +171,7 @@ func lostHosts(now, then running, at time.Time) (all config.Errors) {
 func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 	lost := lostNames(now, then, at, coverage.impliedNames)
 	for _, file := range slices.Sorted(maps.Keys(lost)) {
-		all = append(all, fileNote(file, "add a certificate if clients still ask for that", "no certificate is left for "+words.SomeOf(lost[file])))
+		all = append(all, fileNote(file, "add a certificate if clients still use that name", "no certificate is left for "+words.SomeOf(lost[file])))
 	}
 	return all
 }

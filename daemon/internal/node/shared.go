@@ -62,7 +62,7 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 }
 
 func onWitness(k Kind) error {
-	return fail(k, "use a node that serves", "this node is a witness, because its file has `listeners: {}`")
+	return fail(k, "use a node that serves traffic", "this node is a witness, because its file has `listeners: {}`")
 }
 
 // attempt applies an edit to the newest revision, has the workers build the result, and commits it. An edit with
@@ -270,7 +270,7 @@ func (lc *Lifecycle) storeError(err error) error {
 
 func (lc *Lifecycle) quorumHint() string {
 	if lc.store.Status().External {
-		return "check the etcd of cluster.store, and the network to it"
+		return "check the etcd in cluster.store, and the network path to it"
 	}
 	return "use a node that reaches most voters, or start them; if they are lost for good, run `lbctl cluster recover`"
 }

@@ -23,7 +23,7 @@ import (
 
 // errNotSent rejects a file that the client named but did not send. Otherwise a client could use files that only lbd is
 // allowed to read.
-var errNotSent = errors.New("lbctl found no such file that it may read, and the shared configuration lacks it")
+var errNotSent = errors.New("lbctl could not find or read this file, and the shared configuration has no copy of it")
 
 // PutFiles replaces the contents of files that the shared configuration names.
 func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a api.ChangeOptions) (api.ChangeResult, error) {
@@ -47,7 +47,7 @@ func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a 
 			named := slices.Compact(slices.Sorted(now.listed.SharedFiles(contents)))
 			for _, name := range names {
 				if _, found := slices.BinarySearch(named, name); !found {
-					return source{}, fail(NotFound, "write NAME=PATH with a name of the configuration: "+words.SomeOf(named),
+					return source{}, fail(NotFound, "write NAME=PATH, where NAME is a file that the configuration refers to: "+words.SomeOf(named),
 						"the shared configuration names no file %s", name)
 				}
 			}
@@ -135,7 +135,7 @@ func (r *running) sealFiles() error {
 	}
 	var err error
 	if r.shared, err = sharedfiles.New(files); err != nil {
-		return because(err, Rejected, "remove some, or keep the configuration in the files of the nodes", "share the files")
+		return because(err, Rejected, "remove some files, or keep the configuration in each node's own file", "share the files")
 	}
 	return nil
 }

@@ -75,7 +75,7 @@ func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]
 func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	detail := "not configured on every node: each node serves the new connections that it receives"
 	if n.observed.readiness.LocalOnly {
-		detail = "a node with rows cannot take connections from this one, which serves those that it receives"
+		detail = "a node that owns rows cannot accept connections from this one, so this node serves the connections that it receives"
 	}
 	for _, v := range vips {
 		if !slices.Contains(n.applied.Steering.LocalOnly, v) {

@@ -67,7 +67,7 @@ func (r *Reader) gather(done chan<- struct{}) {
 	all = slices.DeleteFunc(all, func(s stats.Sample) bool { return !s.IsOwn() || math.IsNaN(s.Value) || math.IsInf(s.Value, 0) })
 	kept := stats.BoundOwn(all)
 	if len(kept) < len(all) {
-		r.warn("metrics of the program are left out: they are too many or too long, or begin with go_ or process_",
+		r.warn("some of the program's metrics are left out: they are too many or too long, or begin with go_ or process_",
 			"left_out", len(all)-len(kept), "max_series", stats.MaxOwnSeries)
 	}
 	r.mu.Lock()

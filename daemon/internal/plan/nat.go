@@ -25,7 +25,7 @@ func NATVIPs(services []steering.SteeredService) (vips []steering.VIP) {
 func untranslatable(f Observed, s *config.Service, backend netip.Addr) string {
 	switch {
 	case backend.Unmap().Is4() != s.Bind.Addr().Unmap().Is4():
-		return "has another IP version than the VIP"
+		return "has a different IP version from the VIP"
 	case IsLocal(backend, f.Addresses):
 		return "is on this node"
 	}

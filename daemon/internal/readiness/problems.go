@@ -18,7 +18,7 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		names = append([]string{t.self}, names...)
 	}
 	for _, name := range names {
-		text, do := "no other node confirms a fault now", "wait: it returns after 5 s without one, or after up to 80 s if it has relapsed"
+		text, do := "no other node confirms a fault now", "wait: the node returns after 5 s without a fault, or after up to 80 s if the fault has recurred"
 		r := all[name]
 		if _, lasts := r.Faults[r.Suspicion]; lasts {
 			text, do = all.explain(name, append([]Check{r.Suspicion}, out[name]...))
@@ -61,7 +61,7 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 	case route4Check, route6Check:
 		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
 	case workersCheck:
-		return "its workers accept no connections, and those of other nodes do", "run `lbctl events` on that node, and check its CPU time and memory"
+		return "its workers accept no connections, although other nodes' workers do", "run `lbctl events` on that node, and check its CPU time and memory"
 	case configCheck:
 		return detail, "`lbctl status` on that node shows the cause; the node returns when it has the configuration"
 	case xdpCheck:

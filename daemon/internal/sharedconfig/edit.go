@@ -105,7 +105,7 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 		}
 		before := seen
 		if seen = r.o.Local().Revision; seen == before {
-			return fmt.Errorf("%w: another edit on this node does not end", ErrBusy)
+			return fmt.Errorf("%w: another edit on this node has not finished", ErrBusy)
 		}
 	}
 }
@@ -115,7 +115,7 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 func (r *Replica) prepare(ctx context.Context, q Request) error {
 	for _, p := range r.o.Peers() {
 		if p.Alive && p.Apart {
-			return fmt.Errorf("%w: node %s uses another store, which could lose the change; set cluster.store alike on all nodes, "+
+			return fmt.Errorf("%w: node %s uses another store, which could lose the change; set the same cluster.store on all nodes, "+
 				"or stop that node", ErrBusy, p.Name)
 		}
 	}
@@ -248,7 +248,7 @@ func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 		case e.hasTurn(v):
 			return v, nil
 		default:
-			obstacle, err = "an edit on another node does not end", e.queue(ctx, v)
+			obstacle, err = "an edit on another node has not finished", e.queue(ctx, v)
 		}
 		if err == nil && time.Now().After(e.deadline) {
 			err = fmt.Errorf("%w: %s", ErrBusy, obstacle)

@@ -62,7 +62,7 @@ func (r *Replica) Remove(ctx context.Context, name string) {
 		err = r.markRemoved(ctx, r.keys.node(name))
 	}
 	if err != nil && !errors.Is(err, api.ErrNoStore) {
-		r.o.Log.Warn("note the removal of a node in the store", "node", name, "err", err)
+		r.o.Log.Warn("record the removal of a node in the store", "node", name, "err", err)
 	}
 }
 

@@ -34,8 +34,8 @@ const (
 
 // Errors of New and Unwrap.
 var (
-	ErrTooLarge = fmt.Errorf("the files have more than %d MiB together", api.MaxSharedBytes>>20)
-	ErrKey      = errors.New("the files are encrypted with another key of the cluster")
+	ErrTooLarge = fmt.Errorf("the files total more than %d MiB", api.MaxSharedBytes>>20)
+	ErrKey      = errors.New("the files are encrypted with a different cluster key")
 )
 
 // Set holds the files of one or more revisions. It is immutable, and nil is the empty set.

@@ -182,7 +182,7 @@ func (sv *Supervisor) notePurge(recorded bool) error {
 		return nil
 	}
 	if err := writeSynced(file, ""); err != nil {
-		return fmt.Errorf("purge the cache: a disk that is out of use keeps the responses: %w", err)
+		return fmt.Errorf("purge the cache: a disk that is out of use still holds the responses: %w", err)
 	}
 	return nil
 }

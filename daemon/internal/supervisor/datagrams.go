@@ -152,7 +152,7 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 	}
 	if err != nil {
 		b.steering = nil
-		sv.options.Log.Info("workers forward the packets of HTTP/3 to each other, because lbd cannot load the program that steers them", "bind", name, "err", err)
+		sv.options.Log.Info("workers forward HTTP/3 packets to each other, because lbd cannot load the BPF program that steers them", "bind", name, "err", err)
 	} else {
 		b.live = b.steering.Live()
 	}

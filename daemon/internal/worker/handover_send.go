@@ -177,7 +177,7 @@ func (g *connSender) nextBatch(reads proxy.Formats) (all []*proxy.Handover, b ba
 }
 
 // errInDoubt means that the sender cannot tell whether the receiver has started serving a batch.
-var errInDoubt = errors.New("the new worker did not confirm a batch, so this worker has given it up")
+var errInDoubt = errors.New("the new worker did not confirm a batch of connections, so this worker has given them up")
 
 // send hands over one batch, and tells the server the result for each group.
 func (g *connSender) send(peer *control.Conn, all []*proxy.Handover, b batch, timeout time.Duration) error {

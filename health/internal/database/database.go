@@ -41,7 +41,7 @@ type session struct {
 }
 
 func newSession(conn net.Conn, protocol string) session {
-	return session{conn, limited(conn), fmt.Errorf("the response is not valid in the protocol of %s", protocol)}
+	return session{conn, limited(conn), fmt.Errorf("the response does not follow the %s protocol", protocol)}
 }
 
 func limited(conn net.Conn) *bufio.Reader { return bufio.NewReader(io.LimitReader(conn, maxInput)) }

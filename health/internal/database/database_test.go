@@ -91,7 +91,7 @@ var dialogues = []struct {
 	{"mysql, no TLS", mysqlCheck("any", true), native + mysqlDenied, errNoTLS.Error(), "u\x00\x00" + nativePassword},
 	{"mysql, another plugin", mysqlCheck("any", false), native + packet(2, "\xfemysql_clear_password\x00") + mysqlDenied,
 		errPlugin.Error() + ": error 1045: " + mysqlErrors[1045], packet(3, "")},
-	{"mysql, another protocol", mysqlCheck("any", false), "SSH-2.0-x\r\n", "the response is not valid in the protocol of MySQL", ""},
+	{"mysql, another protocol", mysqlCheck("any", false), "SSH-2.0-x\r\n", "the response does not follow the MySQL protocol", ""},
 	{"postgres", postgresCheck("any", ""), pgReady + message("Z", "I"), "accepts clients", message("X", "")},
 	{"PgBouncer 1.18 accepts a login without its database", postgresCheck("any", ""),
 		pgReady + message("E", "SFATAL\x00C08P01\x00Mserver login has been failing\x00\x00"), "error 08P01: " + postgresErrors["08P01"], "SELECT 1"},

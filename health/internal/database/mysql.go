@@ -244,7 +244,7 @@ var mysqlErrors = map[uint16]string{
 	1130: "no user may connect from this node",
 	1203: "the user has too many connections",
 	1226: "the user has reached a resource limit",
-	1698: "the user cannot sign in with a password",
+	1698: "the user cannot authenticate with a password",
 	3159: "the server requires TLS",
 }
 

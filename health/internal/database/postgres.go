@@ -149,7 +149,7 @@ func (p *postgres) scram(password string) error {
 	code, signature, err := p.authentication()
 	want := "v=" + base64.StdEncoding.EncodeToString(mac(mac(salted, "Server Key"), transcript))
 	if err == nil && (code != authSASLFinal || !hmac.Equal([]byte(signature), []byte(want))) {
-		return errors.New("the server has not proven that it has the password")
+		return errors.New("the server did not prove that it knows the password")
 	}
 	return err
 }

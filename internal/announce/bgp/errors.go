@@ -46,7 +46,7 @@ func wrongAS(got, want uint32) error {
 // stands for all others.
 var notifications = map[[2]uint8]Error{
 	{bgp.BGP_ERROR_OPEN_MESSAGE_ERROR, bgp.BGP_ERROR_SUB_BAD_PEER_AS}: {
-		"the router expects another AS number of this node", "set announce.bgp.as to the AS that the router has for this neighbor"},
+		"the router expects a different AS number from this node", "set announce.bgp.as to the AS that the router has for this neighbor"},
 	{bgp.BGP_ERROR_OPEN_MESSAGE_ERROR, bgp.BGP_ERROR_SUB_BAD_BGP_IDENTIFIER}: {
 		"the router has the same router ID as this node", "set another router ID on the router"},
 	{bgp.BGP_ERROR_OPEN_MESSAGE_ERROR, 0}: {"the router rejects the parameters of the session", "read the log of the router"},
@@ -61,7 +61,7 @@ var notifications = map[[2]uint8]Error{
 	{bgp.BGP_ERROR_CEASE, bgp.BGP_ERROR_SUB_CONNECTION_REJECTED}: {
 		"the router rejects the connection", "check that this node is a neighbor of the router, and that no other BGP daemon on this host uses the session"},
 	{bgp.BGP_ERROR_CEASE, bgp.BGP_ERROR_SUB_CONNECTION_COLLISION_RESOLUTION}: {
-		"the router has another session with this address", "stop the other BGP daemon on this host, such as BIRD or FRR, or give it another router as neighbor"},
+		"the router has another session with this address", "stop the other BGP daemon on this host, such as BIRD or FRR, or make it peer with a different router"},
 	{bgp.BGP_ERROR_CEASE, bgp.BGP_ERROR_SUB_BFD_DOWN}: {
 		"the router received no BFD packets from this node", "check the link, and that no firewall drops UDP port 3784 (4784 with multihop)"},
 	{bgp.BGP_ERROR_CEASE, 0}: {"the router ended the session", ""},

@@ -253,7 +253,7 @@ func TestErrorsNameTheirFix(t *testing.T) {
 		reply    []string
 	}{
 		{"the router has another AS", openFrom(t, 64999, 90, nil), "has AS 64999, but the configuration expects AS 65000", "as: 64999", []string{"notification 2/2"}},
-		{"the router expects another AS", notify(2, 2), "another AS number of this node", "announce.bgp.as", nil},
+		{"the router expects another AS", notify(2, 2), "a different AS number from this node", "announce.bgp.as", nil},
 		{"the router saw no messages", notify(4, 0), "hold time expired", "link", nil},
 		{"an operator ends the session", notify(6, 2, 4, 'w', 'o', 'r', 'k'), `(notification 6/2): "work"`, "enable the neighbor", nil},
 		{"another daemon has the session", notify(6, 7), "another session", "BIRD or FRR", nil},

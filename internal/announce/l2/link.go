@@ -44,7 +44,7 @@ func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 	}
 	if len(iface.HardwareAddr) != linkSize {
 		l.close()
-		return false, fmt.Errorf("%s is not an Ethernet interface, so hosts look up no addresses there", l.name)
+		return false, fmt.Errorf("%s is not an Ethernet interface, so ARP and neighbour discovery are not used there", l.name)
 	}
 	l.mac = iface.HardwareAddr
 	if l.frames != nil && l.index == iface.Index {

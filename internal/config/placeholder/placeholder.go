@@ -163,7 +163,7 @@ func (u Use) allows(v Value, inQuery bool) error {
 	case u.Into == ResponseField && (strings.EqualFold(u.Field, "location") || strings.EqualFold(u.Field, "refresh")):
 		return errLocation
 	case v.Kind == Backend && (u.Into == Key || u.Into == Target || u.Into == PlainText || u.BeforeCache):
-		return errors.New("{backend} is not known yet; only the filters headers and rewrite have it")
+		return errors.New("{backend} is not known yet; only the headers and rewrite filters can use it")
 	case (v.Kind == URI || v.Kind == URL || v.Kind == Query) && u.Into.IsPath() && !inQuery:
 		return fmt.Errorf("%s would be escaped in a path; write {path}, or {path}?{query} with the query", v)
 	}

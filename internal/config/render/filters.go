@@ -85,7 +85,7 @@ func (w *writer) filter(indent, place string, f public.Filter) {
 	case public.Conditional:
 		switch value.Filter.(type) {
 		case public.Conditional, *public.Conditional:
-			w.errorf(place, "a Conditional cannot contain another one; set When and Unless in the same")
+			w.errorf(place, "a Conditional cannot contain another one; set When and Unless in the same Conditional")
 			return
 		}
 		w.filter(indent, place+".Filter", value.Filter)

@@ -59,7 +59,7 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 				return s.notes, s.err
 			}
 			if s.steps < 0 {
-				s.note(g, "test the later guards with lbctl explain -c FILE URL", "the search for ways around guards ends here, because too many routes overlap")
+				s.note(g, "test the later guards with lbctl explain -c FILE URL", "the search for guard bypasses stops here, because too many routes overlap")
 				return s.notes, nil
 			}
 		}
@@ -173,14 +173,14 @@ func (s *search) missedBy(g *guard, o outcome) string {
 
 // report adds the note for a request that the guard misses. as is the path that the backend receives, if it differs.
 func (s *search) report(g *guard, o outcome, as, hint string) {
-	without := "although this route refuses similar requests"
+	without := "although this route rejects similar requests"
 	switch {
 	case g.kind == authorizes:
 		without = "without this " + strings.Join(g.lacking(o), ", ")
 	case g.kind == selects:
 		without = "like the requests that match here"
 	case as != "" || s.covers(g, o):
-		without = "although this route refuses it"
+		without = "although this route rejects it"
 	}
 	if as != "" {
 		as = " as " + as

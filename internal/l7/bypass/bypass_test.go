@@ -58,7 +58,7 @@ func TestEachWayAroundAGuardIsShownByARequest(t *testing.T) {
 		"match: { path: /a, not: { client: 10.0.0.0/8 } }, DENY; OPEN":                                                "/a.json",
 		`match: { path: '~\.png$' }, OPEN; match: { path: ~^/in/ }, AUTH`:                                             "/in/x.png reaches",
 		"match: { path: '~^/[^/]+/logo$' }, OPEN; match: { path: ~^/in/ }, AUTH":                                      "/in/logo reaches",
-		`match: { path: /files }, pool: other; match: { path: '~/\.git' }, DENY`:                                      `/files/.git reaches pool "other" by the route on line 2, although this route refuses it`,
+		`match: { path: /files }, pool: other; match: { path: '~/\.git' }, DENY`:                                      `/files/.git reaches pool "other" by the route on line 2, although this route rejects it`,
 		"match: { header: { upgrade: ws } }, OPEN; match: { path: ~^/a }, AUTH":                                       `/a with "upgrade: ws"`,
 		"match: { query: { v: '~^[0-9]+$' } }, OPEN; match: { path: ~^/a }, AUTH":                                     "/a?v=1 ",
 		"match: { host: a.example }, OPEN; match: { path: ~^/a }, AUTH":                                               "http://a.example/a ",
@@ -233,7 +233,7 @@ func TestASearchThatReachesItsBoundReportsThat(t *testing.T) {
 	for i := range 300 {
 		routes = append(routes, fmt.Sprintf("match: { path: ~^/open%d$ }, OPEN", i), fmt.Sprintf("match: { path: ~^/closed%d$ }, DENY", i))
 	}
-	if notes := find(t, routes...); len(notes) != 1 || !strings.Contains(notes[0].Message, "ends here") {
+	if notes := find(t, routes...); len(notes) != 1 || !strings.Contains(notes[0].Message, "stops here") {
 		t.Error(notes)
 	}
 }

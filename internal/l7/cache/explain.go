@@ -66,12 +66,12 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 		case x.Route == nil:
 			i.out.Verdict = "no route matches"
 		case c == nil:
-			i.out.Verdict = "the route has no filter cache"
+			i.out.Verdict = "the route has no cache filter"
 		default:
 			r := c.newReader(x)
 			r.explains = true
 			if r.explain(i); x.Filters()[c.place].Skipped {
-				i.answer(telemetry.CachePass, "the request skips the filter cache because of its when or unless")
+				i.answer(telemetry.CachePass, "the request skips the cache filter because of its when or unless")
 			}
 		}
 	})
@@ -107,7 +107,7 @@ func (r *Reader) explain(i *inquiry) {
 		r.explainStored(i, o, state)
 		o.Release()
 	case cachestore.Fetching:
-		i.answer(telemetry.CacheJoined, "another request fetches the response at this moment, and this one waits for it")
+		i.answer(telemetry.CacheJoined, "another request is fetching the response, and this one waits for it")
 	case cachestore.Refused:
 		reason, until, _ := r.cache.Store.Refusal(r.key)
 		i.pass(httpcache.Reason(reason), fmt.Sprintf("%s. Requests for the URL pass until %s, or until the backend sends a response that can be stored",

@@ -163,7 +163,7 @@ func (t *thread) resendInvalidations() {
 	s.overdue = store.Announced()
 }
 
-var errNames = errors.New("the invalidation of another node is no list of names")
+var errNames = errors.New("the invalidation from another node is not a list of names")
 
 // invalidateForNode executes the invalidations of another node.
 func (ca *Cache) invalidateForNode(x *engine.Exchange, text string) {

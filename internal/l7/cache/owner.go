@@ -95,7 +95,7 @@ func (f *fetch) ownerWorks() {
 }
 
 var (
-	errOwnerSilent  = errors.New("the owner of the response is silent")
+	errOwnerSilent  = errors.New("the node that owns the response does not respond")
 	errOwnerChanged = errors.New("the response has another owner now")
 )
 

@@ -73,5 +73,5 @@ func refuseForeign(f *os.File, size int64) error {
 	if bytes.Count(p, []byte{0}) == len(p) || len(p) == Unit && binary.LittleEndian.Uint64(p) == Magic {
 		return nil
 	}
-	return errors.New("the file exists and has other data than a cache: remove it, or select another path")
+	return errors.New("the file exists and is not a cache file: remove it, or choose another path")
 }

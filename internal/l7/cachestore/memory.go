@@ -327,7 +327,7 @@ func (s *Store) checkFormat(disks []Disk) error {
 			return err
 		}
 	}
-	return errors.New("another process does not finish the format of the cache memory")
+	return errors.New("another process has not finished formatting the cache memory")
 }
 
 const formatTries = 1000

@@ -69,7 +69,7 @@ func (s *Store) Purge(ctx context.Context, p Purge) (uint64, error) {
 	for number-s.header.swept.Load() > maxUnswept {
 		s.wakeMaintenance()
 		if err := pause(ctx); err != nil {
-			return 0, fmt.Errorf("purge: %d earlier orders are not finished: %w", maxUnswept, err)
+			return 0, fmt.Errorf("purge: %d earlier purges are not finished: %w", maxUnswept, err)
 		}
 	}
 	o := &s.orders[number%ringSize]

@@ -14,7 +14,7 @@ import (
 const maxAnswer = 1 << 20
 
 var (
-	errLongAnswer = errors.New("the response to the request of a filter is longer than 1 MiB")
+	errLongAnswer = errors.New("the response to a filter's request is longer than 1 MiB")
 	errUnneeded   = errors.New("no filter needs the response any more")
 )
 

@@ -35,4 +35,4 @@ func (x *Exchange) checkRequestPath(targetBefore string, err *error) {
 	}
 }
 
-var errChangedPath = errors.New("the path that a filter has set has a dot segment or a fragment, or does not begin with one slash")
+var errChangedPath = errors.New("a filter set a path that has a dot segment or a fragment, or does not begin with exactly one slash")

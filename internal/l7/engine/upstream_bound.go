@@ -176,7 +176,7 @@ func (t *Thread) sweepBound() {
 // The functions below keep the steps of an authentication by NTLM or Negotiate on one connection.
 
 var (
-	errNeedsHTTP1       = errors.New("an authentication with several steps needs HTTP/1.1")
+	errNeedsHTTP1       = errors.New("multi-step authentication needs HTTP/1.1")
 	errSharedConnection = errors.New("NTLM and Negotiate credentials need a connection of their own")
 )
 

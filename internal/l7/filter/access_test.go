@@ -104,7 +104,7 @@ func TestAccessRejectsWrongSettings(t *testing.T) {
 		{`{}`, `needs allow, deny or both`},
 		{`{ allow: [10.0.0.0/8], deny: [10.0.0.0/8] }`, `10.0.0.0/8 is both allowed and denied`},
 		{`{ allow: [10.0.0.1] }`, `"10.0.0.1" is not a network`},
-		{`{ allow: [10.0.0.1/8] }`, `bits beyond its mask`},
+		{`{ allow: [10.0.0.1/8] }`, `host bits set`},
 		{`{ alow: [10.0.0.0/8] }`, `unknown key "alow"`},
 	})
 }

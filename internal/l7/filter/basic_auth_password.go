@@ -55,7 +55,7 @@ func parsePasswordHash(text string) (passwordHash, error) {
 	}
 	var err error
 	if h.EncodedPasswd, err = accept(text); err != nil || h.EncodedPasswd == nil {
-		return passwordHash{}, errors.New("the hash is none of bcrypt, $5$, $6$, $apr1$, $1$, {SHA} and {SSHA}: create one with lbctl password")
+		return passwordHash{}, errors.New("the hash is not bcrypt, $5$, $6$, $apr1$, $1$, {SHA} or {SSHA}: create one with lbctl password")
 	}
 	return h, nil
 }

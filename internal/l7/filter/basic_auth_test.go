@@ -103,7 +103,7 @@ func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 	hash := hashed(t, "x")
 	refuses(t, basicAuth, []refusal{
 		{`{ realm: x }`, `needs users, file or both`},
-		{`{ users: { alice: secret } }`, `user "alice": the hash is none of bcrypt`},
+		{`{ users: { alice: secret } }`, `user "alice": the hash is not bcrypt`},
 		{fmt.Sprintf(`{ users: { "a:b": %q } }`, hash), `has a colon or a control character`},
 		{fmt.Sprintf(`{ users: { a: %q }, realm: 'a"b' }`, hash), `has a quote`},
 		{fmt.Sprintf(`{ users: { a: %q }, header: "x y" }`, hash), `not a field name`},
@@ -112,7 +112,7 @@ func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 	for _, c := range []struct{ content, want string }{
 		{"", "users lists no user"},
 		{"alice", "users:1: not name:hash"},
-		{"# x\nalice:secret", `users:2: user "alice": the hash is none of bcrypt`},
+		{"# x\nalice:secret", `users:2: user "alice": the hash is not bcrypt`},
 		{"a:" + hash + "\na:" + hash, `users:2: user "a": the name is listed twice`},
 	} {
 		n := node(t, "{ file: users }")

@@ -58,7 +58,7 @@ func TestRoutesMatchPatternsPresenceListsAndFiles(t *testing.T) {
 		t.Errorf("after a change of the file: got %q", got)
 	}
 	_, err = c.ReadFiles(config.FileOptions{Read: func(string) ([]byte, error) { return []byte("10.0.0.0/8\noffice"), nil }})
-	if err == nil || !strings.Contains(err.Error(), "office.lst is no list of networks: line 2") {
+	if err == nil || !strings.Contains(err.Error(), "office.lst is not a list of networks: line 2") {
 		t.Errorf("a wrong file: got %v", err)
 	}
 }

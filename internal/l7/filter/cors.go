@@ -85,7 +85,7 @@ func (p *corsPolicy) setOrigins(n config.Node, origins []string) error {
 		scheme, host, ok := strings.Cut(strings.ToLower(o), "://")
 		switch rest, wild := strings.CutPrefix(host, "*."); {
 		case o == "*" && p.credentials:
-			return n.Key("origins").Errorf(`origins "*" with credentials would let every page act as its user; list them`)
+			return n.Key("origins").Errorf(`origins "*" with credentials would let any site act as the user; list the origins`)
 		case o == "*":
 			p.any = true
 		case o == "null":

@@ -109,7 +109,7 @@ func TestCORSThroughAProxy(t *testing.T) {
 func TestCORSRejectsWrongSettings(t *testing.T) {
 	refuses(t, cors, []refusal{
 		{`{}`, `origins is missing`},
-		{`{ origins: ["*"], credentials: true }`, `would let every page act as its user`},
+		{`{ origins: ["*"], credentials: true }`, `would let any site act as the user`},
 		{`{ origins: [a.example] }`, `"a.example" is not an origin`},
 		{`{ origins: ["https://a.example/"] }`, `is not an origin`},
 		{`{ origins: ["https://a.*.example"] }`, `is not an origin`},

@@ -49,15 +49,15 @@ func errorPage(n config.Node) (l7.Filter, error) {
 	}
 	mediaType := pageTypes[strings.ToLower(path.Ext(c.File.Name))]
 	if strings.HasSuffix(c.File.Name, ".http") || bytes.HasPrefix(c.File.Content, []byte("HTTP/1.")) {
-		return l7.Filter{}, n.Key("file").Errorf("%s is an errorfile of HAProxy, but a page is only a body; "+
+		return l7.Filter{}, n.Key("file").Errorf("%s is an HAProxy errorfile, but a page must be only the body; "+
 			"remove its lines up to the first empty one, and end its name in .html", c.File.Name)
 	}
 	if mediaType == "" {
-		return l7.Filter{}, n.Key("file").Errorf("the name of an error page ends in .html, .json, .txt or .xml")
+		return l7.Filter{}, n.Key("file").Errorf("the name of an error page must end in .html, .json, .txt or .xml")
 	}
 	for _, r := range c.Status {
 		if r.From < 400 {
-			return l7.Filter{}, n.Key("status").Errorf("%d is no status of an error", r.From)
+			return l7.Filter{}, n.Key("status").Errorf("%d is not an error status", r.From)
 		}
 	}
 	if len(c.File.Content) > maxErrorPage {

@@ -147,7 +147,7 @@ pools: { app: { backends: [%q] } }`, app))
 func TestErrorPagesRejectWrongSettings(t *testing.T) {
 	refuses(t, errorPage, []refusal{
 		{"{ status: 502 }", "file is missing"},
-		{"{ file: sorry.php }", "ends in .html, .json, .txt or .xml"},
-		{"{ file: sorry.html, status: 200-599 }", "200 is no status of an error"},
+		{"{ file: sorry.php }", "must end in .html, .json, .txt or .xml"},
+		{"{ file: sorry.html, status: 200-599 }", "200 is not an error status"},
 	})
 }

@@ -243,7 +243,7 @@ var connectionFields = []string{"connection", "content-length", "keep-alive", "p
 // checkName checks that a filter may use a field name.
 func checkName(n config.Node, name string) error {
 	if strings.Contains(name, "*") {
-		return n.Errorf("%s: a * is no wildcard here; write each name", name)
+		return n.Errorf("%s: * is not a wildcard here; write each name", name)
 	}
 	return checkPattern(n, name)
 }
@@ -260,7 +260,7 @@ func checkPattern(n config.Node, name string) error {
 		}
 	}
 	if slices.Contains(connectionFields, strings.ToLower(name)) {
-		return n.Errorf("%s belongs to the connection; the proxy writes it", name)
+		return n.Errorf("%s is a connection header, which the proxy writes itself", name)
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ func newReplacer(n config.Node, name string, c replacement) (r replacer, err err
 		return r, n.Errorf("%s is plain text in to; write $%s for a group of the regex", found[0], found[1]+found[2])
 	}
 	if placeholder.IsIn(c.To) {
-		return r, n.Errorf("a placeholder is plain text in to; set and add have placeholders")
+		return r, n.Errorf("placeholders are not expanded in to; use set or add")
 	}
 	return r, checkValue(n, name, c.To)
 }

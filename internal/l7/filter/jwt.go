@@ -92,7 +92,7 @@ func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 			return nil, err
 		}
 		if lower == "authorization" || lower == "host" || slices.Contains(v.names, lower) {
-			return nil, n.Key("claims").Errorf("%s cannot have the value of a claim, or is listed twice", name)
+			return nil, n.Key("claims").Errorf("%s cannot carry a claim, or is listed twice", name)
 		}
 		v.names, v.claims = append(v.names, lower), append(v.claims, claimField{name, c.Claims[name]})
 	}
@@ -117,7 +117,7 @@ var (
 	errCriticalHeader = errors.New("the token demands extensions (crit)")
 	errUnknownKey     = errors.New("no key of the issuer has this ID and algorithm")
 	errManyKeys       = errors.New("the token has no key ID, and several keys fit")
-	errSlowKey        = errors.New("the key is too slow for the loop")
+	errSlowKey        = errors.New("the key is too slow to verify on the event loop")
 )
 
 // verifyInline verifies the token of a request on the loop, and reports whether the result is

@@ -253,7 +253,7 @@ func parseKeySet(text []byte) (*keySet, error) {
 		Keys []webKey `json:"keys"`
 	}
 	if err := json.Unmarshal(text, &document); err != nil {
-		return nil, fmt.Errorf("this is no JSON Web Key Set: %w", err)
+		return nil, fmt.Errorf("this is not a JSON Web Key Set: %w", err)
 	}
 	if len(document.Keys) > maxKeys {
 		return nil, fmt.Errorf("the key set has %d keys; the maximum is %d", len(document.Keys), maxKeys)

@@ -421,11 +421,11 @@ func TestJWTReadsKeysFromAFile(t *testing.T) {
 	weak.N = weak.N[:100]
 	small, _ := json.Marshal(map[string][]webKey{"keys": {weak}})
 	for content, want := range map[string]string{
-		"": "keys.json: this is no JSON Web Key Set", `{}`: "has no usable key: it is empty", string(small): `key "": it has 600 bits; lbd accepts 2048 to 8192`,
+		"": "keys.json: this is not a JSON Web Key Set", `{}`: "has no usable key: it is empty", string(small): `key "": it has 600 bits; lbd accepts 2048 to 8192`,
 		`{"keys":[{"kty":"RSA","kid":"a","use":"enc"}]}`:                         `key "a": it is not for signatures`,
 		`{"keys":[{"kty":"EC","crv":"P-256","x":"AA","y":"AA"}]}`:                "a coordinate has 1 bytes instead of 32",
 		strings.Replace(string(publish(key)), `"alg":""`, `"alg":"HS256"`, 1):    `algorithm "HS256" does not fit its type`,
-		strings.Replace(string(publish(key)), `"use":"sig"`, `"use":"sig" x`, 1): "this is no JSON Web Key Set",
+		strings.Replace(string(publish(key)), `"use":"sig"`, `"use":"sig" x`, 1): "this is not a JSON Web Key Set",
 	} {
 		if _, err := verifyJWT(node(t, text("keys.json")).WithFiles(map[string][]byte{"keys.json": []byte(content)})); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", content, err, want)
@@ -465,7 +465,7 @@ func TestJWTRejectsWrongSettings(t *testing.T) {
 		{`{ issuer: i, audience: a, keys: "ftp://id.example/k" }`, `is not the URL of an HTTP server`},
 		{`{ issuer: i, audience: 'a"b', keys: f }`, `has a quote`}, {`{ issuer: i, audience: [], keys: f }`, `audience has 0 elements`},
 		{`{ issuer: i, audience: a, keys: f, claims: { "x y": sub } }`, `not a field name`},
-		{`{ issuer: i, audience: a, keys: f, claims: { Authorization: sub } }`, `cannot have the value of a claim`},
+		{`{ issuer: i, audience: a, keys: f, claims: { Authorization: sub } }`, `cannot carry a claim`},
 		{`{ issuer: i, audience: a, keys: f, claims: { x-user: sub, X-User: email } }`, `is listed twice`},
 	})
 }

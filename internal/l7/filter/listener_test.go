@@ -223,7 +223,7 @@ func TestWrongSettingsOfListenersAreRejected(t *testing.T) {
 		{`filters: [headers: { request: { set: { x-a: "{1}" } } }]`, "", "{1}"},
 		{`filters: [headers: { request: { set: { x-a: "{client}" } } }]`, "{ filters: [cache], pool: app }",
 			"the route in line 5 has a cache"},
-		{"protocol: tcp, pool: app, filters: [compress]", "", "compress is for requests"},
+		{"protocol: tcp, pool: app, filters: [compress]", "", "compress applies only to requests"},
 		{"protocol: tcp, pool: app, timeout: { idle: 1s }", "", "write idle_timeout"},
 		{"timeout: { attempt: 2m }", "", "attempt must be shorter than request"},
 	} {
@@ -271,8 +271,8 @@ func TestAFilterIsRejectedWhereItWouldNotRun(t *testing.T) {
 		return l7.Filter{Connect: func(*l7.Conn) error { return nil }}, nil
 	}))
 	for document, want := range map[string]string{
-		`listeners: { db: { bind: ":1", protocol: tcp, pool: app, filters: [ban, compress] } }`:       "compress is for requests",
-		"listeners: { web: { bind: ':1', filters: [ban] } }\nroutes: [{ filters: [ban], pool: app }]": "ban decides about connections",
+		`listeners: { db: { bind: ":1", protocol: tcp, pool: app, filters: [ban, compress] } }`:       "compress applies only to requests",
+		"listeners: { web: { bind: ':1', filters: [ban] } }\nroutes: [{ filters: [ban], pool: app }]": "ban applies to connections",
 	} {
 		_, err := config.Parse([]byte(document+"\npools: { app: { backends: ['127.0.0.1:2'] } }"), config.Options{Filters: checks})
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Count(err.Error(), "LB1") != 1 {

@@ -32,14 +32,14 @@ func TestHabitsOfOtherProxiesGetTheirFix(t *testing.T) {
 		{`match: { path: "~^/(é|x)" }`, "write %C3%A9"},
 		{`match: { path: "~^/(a b|x)" }`, "write %20"},
 		{`match: { path: "~^/(caf%C3%A9|[^ ]+)" }`, "<nil>"},
-		{`match: { header: { a: "~^(?!b)" } }`, "there is no lookaround"},
-		{`filters: [headers: { response: { replace: { a: { regex: "^(?!b)", to: c } } } }]`, "there is no lookaround"},
+		{`match: { header: { a: "~^(?!b)" } }`, "lookaround is not supported"},
+		{`filters: [headers: { response: { replace: { a: { regex: "^(?!b)", to: c } } } }]`, "lookaround is not supported"},
 		{`filters: [access: { deny: [{ file: bad.lst }] }]`, "{ match: { client: { file: FILE } }, respond"},
 		{`filters: [access: { allow: [{ file: good.lst }] }]`, "{ match: { not: { client: { file: FILE } } }, respond"},
 		{`filters: [rate_limit: 10r/m]`, "10 divided by 60"},
 		{`filters: [rate_limit: { per_second: 10r/m }]`, "10 divided by 60"},
-		{`timeout: 0s`, "no wait without a limit"},
-		{`timeout: { request: 0s }`, "no wait without a limit"},
+		{`timeout: 0s`, "no unlimited timeouts"},
+		{`timeout: { request: 0s }`, "no unlimited timeouts"},
 	} {
 		if err := check([]byte("routes: [{ " + c.route + ", respond: {} }]")); !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s: got %v, want %q", c.route, err, c.want)

@@ -65,9 +65,9 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	case c.PerSecond == nil && c.InFlight == 0:
 		return l7.Filter{}, n.Errorf("rate_limit needs per_second, in_flight or both")
 	case c.PerSecond == nil && c.Burst != 0:
-		return l7.Filter{}, n.Key("burst").Errorf("burst is for per_second")
+		return l7.Filter{}, n.Key("burst").Errorf("burst needs per_second")
 	case c.PerSecond == nil && c.Wait != 0:
-		return l7.Filter{}, n.Key("wait").Errorf("wait is for per_second; requests above in_flight get a 429 at once")
+		return l7.Filter{}, n.Key("wait").Errorf("wait needs per_second; requests above in_flight get a 429 at once")
 	case c.PerSecond != nil:
 		if err := l.configure(n, *c.PerSecond, c.Burst); err != nil {
 			return l7.Filter{}, err

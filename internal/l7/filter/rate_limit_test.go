@@ -107,7 +107,7 @@ func TestRateLimitRejectsWrongSettings(t *testing.T) {
 	for _, c := range []struct{ config, want string }{
 		{``, "needs per_second, in_flight or both"},
 		{`{ by: route }`, "needs per_second, in_flight or both"},
-		{`{ in_flight: 5, burst: 5 }`, "burst is for per_second"},
+		{`{ in_flight: 5, burst: 5 }`, "burst needs per_second"},
 		{`{ in_flight: 0 }`, "in_flight"},
 		{`{ per_second: 0 }`, "between 0.001 and 1000000"},
 		{`{ per_second: -1 }`, "between 0.001 and 1000000"},

@@ -56,7 +56,7 @@ func TestRequestIDCanHaveAnotherHeader(t *testing.T) {
 func TestRequestIDRejectsWrongSettings(t *testing.T) {
 	refuses(t, requestID, []refusal{
 		{`{ header: "a b" }`, `"a b" is not a field name`},
-		{`{ header: content-length }`, `belongs to the connection`},
+		{`{ header: content-length }`, `is a connection header`},
 		{`{ keep: sometimes }`, `keep`},
 	})
 }

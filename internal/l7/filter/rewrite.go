@@ -154,11 +154,11 @@ func pathRewriter(n config.Node, c *rewriteSettings, to string) (func(path, to s
 	case prefix == "" && regex == "":
 		return nil, nil
 	case !strings.HasPrefix(to, "/") && (prefix != "" || !strings.HasPrefix(to, "$")):
-		return nil, n.Key("to").Errorf("to is %q; it begins with /", c.To)
+		return nil, n.Key("to").Errorf("to is %q; it must begin with /", c.To)
 	case !inTarget(to):
 		return nil, n.Key("to").Errorf("to is %q; %s", c.To, notInTarget)
 	case prefix != "" && !strings.HasPrefix(prefix, "/"):
-		return nil, n.Key("prefix").Errorf("prefix is %q; it begins with /", prefix)
+		return nil, n.Key("prefix").Errorf("prefix is %q; it must begin with /", prefix)
 	case prefix != "":
 		if problem, _ := config.PathProblem(prefix); problem != "" {
 			return nil, n.Key("prefix").Errorf("prefix %s %s", prefix, problem)
@@ -193,7 +193,7 @@ func compileRegex(n config.Node, regex string) (*regexp.Regexp, error) {
 	if err != nil {
 		problem := strings.TrimPrefix(err.Error(), "error parsing regexp: ")
 		if config.LookaroundHint(regex) != "" {
-			problem += "; there is no lookaround: match the text around it in a group, and repeat that in to as $1"
+			problem += "; lookaround is not supported: match the text around it in a group, and repeat that in to as $1"
 		}
 		return nil, n.Errorf("regex does not compile: %s", problem)
 	}
@@ -257,7 +257,7 @@ func checkGroups(n config.Node, re *regexp.Regexp, to string) error {
 		if number := name[:len(name)-len(rest)]; number != "" && hasGroup(re, number) {
 			return n.Errorf("to uses $%s, which is one name; write $${%s}%s for group %[2]s and the text after it", name, number, rest)
 		}
-		return n.Errorf("to uses $%s; the regex has no such parentheses", name)
+		return n.Errorf("to uses $%s, but the regex has no such group", name)
 	}
 	return nil
 }

@@ -119,7 +119,7 @@ func (r Reason) Explain() string {
 	if int(r) < len(reasonTexts) {
 		return reasonTexts[r]
 	}
-	return "the reason is one of another version of lbd"
+	return "the reason comes from another version of lbd"
 }
 
 // Reasons returns every reason but None, for metrics that list them in advance.

@@ -183,7 +183,7 @@ func (t *Table) format() error {
 		}
 		t.unlock(lockFormat)
 	}
-	return errors.New("another process does not finish the header")
+	return errors.New("another process has not finished writing the header")
 }
 
 // lock takes a lock of the kernel, which releases it when the process ends in any way. It reports
@@ -217,7 +217,7 @@ func (t *Table) join() error {
 		t.processes[i].Store(1)
 		return nil
 	}
-	return fmt.Errorf("all %d places for processes are in use", maxProcesses)
+	return fmt.Errorf("all %d process entries are in use", maxProcesses)
 }
 
 // Collect ends the uses of all processes that were killed. With none, it takes a system call for each

@@ -90,7 +90,7 @@ var failureTexts = map[string]string{
 	"expired":              "the certificate has expired, by the clock of the client",
 	"distrusted":           "the client does not trust the certificate: its CA, names or dates",
 	"server_name":          "no certificate has the server name",
-	"not_tls":              "the client uses another protocol than TLS",
+	"not_tls":              "the client uses a protocol other than TLS",
 	string(lb.ClientAbort): "the client closed the connection, perhaps because it does not trust the certificate",
 }
 

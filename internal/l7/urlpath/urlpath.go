@@ -36,7 +36,7 @@ const (
 	readingCost = 256
 )
 
-var errManyReadings = errors.New("the path has too many readings")
+var errManyReadings = errors.New("the path has too many interpretations")
 
 // Readings returns all paths that some server may read in a path, which begins with
 // "/". It fails if there are too many.
