@@ -9,13 +9,13 @@ enum reason {
 	REASON_NO_PORT,	/* pass: a VIP, but the port is not served; the kernel replies */
 	REASON_ICMP,	/* pass: ICMP that belongs to no flow; this node replies */
 	REASON_LOCAL,	/* pass: this node owns the row */
-	REASON_FOUND,	/* pass: one of several possible owners, and the socket is on this node */
-	REASON_RECEIVED,	/* pass: from another node, with this node as the only owner, or a SYN */
-	REASON_LAST_HOP,	/* pass: from another node, with this node as the last possible owner, and with a socket */
-	REASON_ALONE,	/* pass: the row has no owner, and this node serves */
+	REASON_FOUND,	/* pass: the row has several possible owners, and the socket is on this node */
+	REASON_RECEIVED,	/* pass: another node sent it here, and it is a SYN or this node is the only owner */
+	REASON_LAST_HOP,	/* pass: another node sent it to this last possible owner, which has the socket */
+	REASON_ALONE,	/* pass: the row has no owner, so this node serves the flow */
 	REASON_SENT,	/* send: to the owner of the row */
-	REASON_FORWARDED,	/* send: no socket on this node; to the previous owner */
-	REASON_UNRESOLVED,	/* pass: to the owner; the kernel resolves the next hop */
+	REASON_FORWARDED,	/* send: to the previous owner, because this node has no socket for it */
+	REASON_UNRESOLVED,	/* pass: the kernel must resolve the next hop, and then sends it to the owner */
 	REASON_SHORT,	/* drop: truncated headers */
 	REASON_BAD_HEADER,	/* drop: contradictory header fields */
 	REASON_BAD_FLAGS,	/* drop: impossible TCP flags */
@@ -27,7 +27,7 @@ enum reason {
 	REASON_HEADROOM,	/* drop: the driver leaves no room for the tunnel headers */
 	REASON_UNKNOWN_SENDER,	/* drop: a tunnel packet whose sender is not a peer */
 	REASON_BAD_TUNNEL,	/* drop: a tunnel packet with an invalid header */
-	REASON_BAD_TAG,	/* drop: a tunnel packet of another cluster key */
+	REASON_BAD_TAG,	/* drop: a tunnel packet signed with a different cluster key */
 	REASON_BAD_INNER,	/* drop: a tunnel packet whose content is not for a VIP */
 	REASON_UNKNOWN_HOP,	/* drop: the next owner in the tunnel header is not a peer */
 	REASON_NO_NEIGHBOUR,	/* drop: the kernel has no route to the owner */
@@ -36,16 +36,16 @@ enum reason {
 	REASON_SERVED_HERE,	/* pass: to a backend of an L4 service on this node */
 	REASON_NO_BACKEND,	/* drop: the L4 service has no backend */
 	REASON_CONVERGING,	/* drop: an unknown connection while rows are converging; the client retransmits the packet */
-	REASON_NO_SOCKET,	/* pass: from another node, with this node as the last possible owner, but without a socket */
+	REASON_NO_SOCKET,	/* pass: another node sent it to this last possible owner, which has no socket for it */
 	REASON_FORWARD_LIMIT,	/* pass: no socket on this node, and protect.unknown_flows_per_second is reached */
-	REASON_LOCAL_ONLY,	/* pass: to a VIP that some member lacks; the receiving node serves it */
-	REASON_HEARTBEAT,	/* send: the reply to the heartbeat of a peer */
+	REASON_LOCAL_ONLY,	/* pass: the VIP is not configured on every node, so the receiving node serves it */
+	REASON_HEARTBEAT,	/* send: the reply to a peer's heartbeat */
 	REASON_UNWRAPPED,	/* pass: decapsulated at a backend */
 	REASON_BLOCKED,	/* drop: protect.block or a ban contains the source */
 	REASON_RATE_LIMITED,	/* drop: the source exceeds protect.packets_per_second */
 	REASON_SYN_LIMITED,	/* drop: the source exceeds protect.syns_per_second */
-	REASON_ICMP_TOO_BIG,	/* send: larger than the MTU of the path to the owner; ICMP to the sender */
-	REASON_PATH_MTU,	/* drop: a router reported the MTU of the path to a peer; applied */
+	REASON_ICMP_TOO_BIG,	/* send: an ICMP error to the sender, because the packet exceeds the path MTU to the owner */
+	REASON_PATH_MTU,	/* drop: an ICMP error that reports the path MTU to a peer; the new MTU was applied */
 	REASON_NEIGHBOUR_REPLY,	/* send: the reply to an ARP request or neighbour solicitation for a VIP */
 	REASON_QUIC_LOCAL,	/* pass: the connection ID names this node */
 	REASON_QUIC_SENT,	/* send: to the node that the connection ID names */
@@ -55,11 +55,11 @@ enum reason {
 	REASON_NAT_NO_FLOW,	/* pass: a segment to a NAT service that belongs to no flow; the kernel sends an RST */
 	REASON_NAT_NO_PORT,	/* drop: no source port is free for a new flow to the backend */
 	REASON_NAT_FULL,	/* drop: a new flow exceeds fastpath.nat_flows */
-	REASON_QUERY,	/* send: to a backend that may have the connection of a segment */
-	REASON_RETURNED,	/* send: from a backend to a node: a segment without a connection, or the answer to a query */
+	REASON_QUERY,	/* send: a query to a backend that may have the segment's connection */
+	REASON_RETURNED,	/* send: a backend returns a segment for which it has no connection, or answers a query */
 	REASON_SEARCH_ENDED,	/* drop: a search could not carry the packet, or a backend does not answer; the client retransmits it */
-	REASON_SEARCH_LIMIT,	/* drop: a segment needs a search, and the budget of queries is spent */
-	REASON_BEACON,	/* drop: the beacon of a node that misses its peers; recorded */
+	REASON_SEARCH_LIMIT,	/* drop: a segment needs a search, but the query budget is used up */
+	REASON_BEACON,	/* drop: a beacon from a node that has lost contact with its peers; it was recorded */
 	REASONS,
 };
 _Static_assert(REASONS <= 64, "a bit each in DROPS");
