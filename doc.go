@@ -23,8 +23,8 @@
 //		}})
 //	}
 //
-// It needs no configuration file. It balances over the healthy backends, obeys lbctl, and can be upgraded under load.
-// Read on in these packages of the module:
+// It needs no configuration file. It balances over the healthy backends, can be controlled with lbctl, and can be
+// upgraded under load. Read on in these packages:
 //
 //   - daemon runs a program. Its type Program explains which code runs in which process.
 //   - config has the listeners, routes and pools, and the stock filters.
@@ -32,8 +32,8 @@
 //   - l7/nethttp runs handlers and middlewares of net/http.
 //   - l7/l7test runs filters in a test.
 //
-// This package itself has the terms that all of them share, above all the reason codes that appear in logs, in metrics
-// and in lbctl:
+// This package itself defines the types that all of them share, above all the reason codes that appear in logs, metrics
+// and lbctl:
 //
 //	return nil, &l7.Error{Status: 403, Reason: lb.AccessDenied}
 //

@@ -4,14 +4,13 @@ import (
 	"time"
 )
 
-// Event is a state change that concerns operators: an ejection, a drain, an epoch, a
-// fallback.
+// Event is a state change that operators care about, such as an ejection, a drain, a new epoch or a fallback.
 type Event struct {
-	Seq     uint64    `json:"seq"` // number in the events of its node, from 1; 0: not recorded yet
+	Seq     uint64    `json:"seq"` // position among the node's events, from 1; 0 until the event is recorded
 	Time    time.Time `json:"time"`
-	Kind    string    `json:"kind"`    // noun.verb: backend.down, worker.exit, epoch.created
+	Kind    string    `json:"kind"`    // in the form noun.verb, such as backend.down, worker.exit or epoch.created
 	Subject string    `json:"subject"` // the affected object
 	Reason  Reason    `json:"reason,omitempty"`
 	Detail  string    `json:"detail,omitempty"`
-	Node    string    `json:"node,omitempty"` // only in the list of a cluster
+	Node    string    `json:"node,omitempty"` // set only in a list of events from the whole cluster
 }

@@ -4,7 +4,7 @@ import (
 	"strconv"
 )
 
-// Protocol is the transport protocol of a VIP or a Service: its IANA number.
+// Protocol is the IANA number of the transport protocol that a VIP or service uses.
 type Protocol uint8
 
 // The transport protocols that Cirque steers.
@@ -23,8 +23,7 @@ func (p Protocol) String() string {
 	return "protocol " + strconv.Itoa(int(p))
 }
 
-// BackendID identifies a backend by pool and address; its weight is no part of it. The text
-// form is "pool/address".
+// BackendID identifies a backend by its pool and address. The text form is "pool/address", such as "app/10.0.1.1:8080".
 type BackendID struct {
 	Pool    string
 	Address string
@@ -35,7 +34,7 @@ func (id BackendID) String() string { return id.Pool + "/" + id.Address }
 // MarshalText writes "pool/address".
 func (id BackendID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
 
-// UnmarshalText reads "pool/address"; the pool's name holds no slash.
+// UnmarshalText reads "pool/address". It splits at the first slash, because a pool name never contains one.
 func (id *BackendID) UnmarshalText(b []byte) error {
 	pool, address, _ := cutSlash(string(b))
 	*id = BackendID{pool, address}

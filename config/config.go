@@ -1,4 +1,4 @@
-// Package config describes a load balancer by Go values, for daemon.Program.Config:
+// Package config describes a load balancer with Go values, for daemon.Program.Config:
 //
 //	&config.Config{
 //		Listeners: map[string]config.Listener{"web": {Bind: []string{":8080"}}},
@@ -9,15 +9,17 @@
 //		}},
 //	}
 //
-// Each field is a key of lbd's configuration file, with the same default and the same checks. Comments and messages
-// use the spelling of that file: `tls.server_name` is TLS.ServerName. An error names its place, such as
+// Each field corresponds to a key in lbd's configuration file, with the same default and the same checks. Comments and
+// messages use the file's spelling: `tls.server_name` is TLS.ServerName. An error names the field, such as
 // Config.Pools["app"].Check.Interval, and ends the program before it serves.
 //
 // A field with its zero value gets the default. Where zero is a valid value other than the default, the field is a
-// pointer: write HTTP2: new(false). An empty list that is not nil replaces a default list. Relative names of files refer
-// to the working directory, except that a Folder needs an absolute one. ${NAME} is plain text.
+// pointer: write HTTP2: new(false). To replace a default list with an empty one, use a non-nil empty slice. Relative
+// file names are resolved against the working directory, except that a Folder needs an absolute path. ${NAME} is not
+// expanded.
 //
-// Take care with computed conditions: a nil Match.Host or Match.Client is no condition, and so matches every request.
+// Take care with computed conditions: a nil Match.Host or Match.Client means no condition, and so matches every
+// request.
 //
 // This package is stable. Releases may add fields, so name them in struct literals.
 package config
@@ -27,7 +29,8 @@ import "context"
 // Filter is an element of Route.Filters or Listener.Filters: an l7.Filter with your own functions, the settings of a
 // stock filter such as [Compress] or [RateLimit], or a [Conditional]. Other types are errors.
 //
-// If several routes have the same l7.Filter value, each worker still runs its Start, Run and Gauges only for the first.
+// If several routes share one l7.Filter value, each worker runs its Start, Run and Gauges only once, for the first
+// route.
 type Filter interface {
 	// FilterName returns the name of the filter in logs and metrics.
 	FilterName() string
@@ -46,25 +49,25 @@ type Conditional struct {
 // FilterName implements Filter.
 func (c Conditional) FilterName() string { return c.Filter.FilterName() }
 
-// Values is a condition on a header, a query parameter or a cookie, of which one element must match. An element is an
-// exact value, or a regular expression (RE2) after "~". So Values{"~"} matches any value. Without elements, the name must
-// be absent.
+// Values is a condition on a header, a query parameter or a cookie. It holds if any element matches. An element is an
+// exact value, or "~" followed by a regular expression (RE2). So Values{"~"} matches any value. An empty Values
+// requires the name to be absent.
 type Values []string
 
-// CheckFunc is a health check. It gets the address of a backend, such as "10.0.0.1:80", and returns nil if that is
-// healthy. lbctl shows the text of its error, also to users with read-only access.
+// CheckFunc is a health check. It gets a backend's address, such as "10.0.0.1:80", and returns nil if the backend is
+// healthy. lbctl shows the text of its error, even to users with read-only access.
 //
-// It runs in the supervisor process, for several backends at once, and does not see the variables of the workers. Its
-// context ends after Check.Timeout. The check then fails, and so do the next ones of that backend until the call has
-// returned. A panic fails the check.
+// It runs in the supervisor process, for several backends at once, and does not see the workers' variables. Its context
+// ends after Check.Timeout. The check then fails, and so do that backend's later checks until the call has returned. A
+// panic fails the check.
 type CheckFunc = func(ctx context.Context, address string) error
 
-// DiscoverFunc finds the backends of a pool. It calls set with the whole list, at once and then after each
-// change, and returns when its context ends. A first start waits 2 s for the list, and after 10 s lbctl status reports it
-// as missing. Any goroutine may call set, which keeps no reference to the list. A list
-// has at most 10 000 backends, each with an IP address and a port. Other entries are skipped, and lbctl status names them.
+// DiscoverFunc finds the backends of a pool. It calls set with the complete list, first immediately and then after each
+// change, and returns when its context ends. On a first start, the daemon waits 2 s for the list; after 10 s, lbctl
+// status reports it as missing. Any goroutine may call set, which does not retain the slice. A list can have up to 10
+// 000 backends, each with an IP address and a port. Other entries are skipped, and lbctl status names them.
 //
-// It runs in the supervisor process, and does not see the variables of the workers. If it returns nil, it is called again
-// after 5 s, so a function that polls needs no loop. After an error or a panic, the last list stays in use, lbctl status
-// shows the error, and it is called again after a pause that grows from 1 s to about 30 s.
+// It runs in the supervisor process, and does not see the workers' variables. If it returns nil, it is called again
+// after 5 s, so a function that polls needs no loop. After an error or a panic, the last list stays in use and lbctl
+// status shows the error. The function is then called again after a pause that grows from 1 s to about 30 s.
 type DiscoverFunc = func(ctx context.Context, set func([]Backend)) error

@@ -104,8 +104,7 @@ func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
 	m.Monitor.UpdateExcept(out, unchanged)
 }
 
-// reach returns the common settings of a pool's targets, so that probes use the same
-// connections as requests.
+// reach returns the settings that all of a pool's targets share, so that probes connect in the same way as requests.
 func (m monitor) reach(pool string, u node.Update) health.Target {
 	if u.Config == nil || u.Config.Pool(pool) == nil {
 		return health.Target{}
@@ -128,8 +127,8 @@ func (m monitor) reach(pool string, u node.Update) health.Target {
 	return t
 }
 
-// clientTLS returns the TLS settings for probes of a pool, which are equal to those for
-// requests. A probe adds the server name if the pool has none.
+// clientTLS returns the TLS settings for probing a pool, which are the same as for requests. If the pool sets no server
+// name, each probe adds one.
 func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error) {
 	c := &tls.Config{ServerName: t.ServerName, InsecureSkipVerify: t.Insecure}
 	if !t.Insecure {
@@ -148,7 +147,7 @@ func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error
 	return c, nil
 }
 
-// clusterKeys reads cluster.key_file; nil: the configuration names none.
+// clusterKeys reads cluster.key_file. It returns nil if that is not set.
 func clusterKeys(c *config.Config, file string) (keys []cluster.Key, err error) {
 	err = c.CheckKeyFile(node.Reader(file), func(text []byte) (err error) {
 		keys, err = cluster.ParseKeys(text)
@@ -162,8 +161,7 @@ func checkKeys(text []byte) error {
 	return err
 }
 
-// ticketSecrets derives the secrets for session tickets, which are equal on all nodes of a
-// cluster.
+// ticketSecrets derives the secrets for TLS session tickets from the cluster keys, so they are the same on all nodes.
 func ticketSecrets(keys []cluster.Key) [][]byte {
 	var secrets [][]byte
 	for _, k := range keys {
@@ -224,7 +222,7 @@ func pathOptions(c *config.Config) l4.Options {
 	return o
 }
 
-// Fastpath returns the mode of the fast path, with the reason for a limitation.
+// Fastpath returns the mode of the fast path and, if it is limited, the reason.
 func (d *datapath) Fastpath() node.Fastpath {
 	r := d.Report()
 	f := node.Fastpath{Mode: string(r.Mode()), Interfaces: map[string]string{}, Problems: r.Problems}

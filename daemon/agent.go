@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// backendOptions has the flags of lbd agent.
+// backendOptions holds the flags of lbd agent.
 type backendOptions struct {
 	interfaces, vips, from []string
 	pins, runDir           string
@@ -82,7 +82,7 @@ func (o backendOptions) run(c *cobra.Command) error {
 	return nil
 }
 
-// steering parses addresses and networks.
+// steering parses the --vip and --from flags into the state for the datapath.
 func (o backendOptions) steering() (s steering.Steering, err error) {
 	if len(o.interfaces) == 0 || len(o.vips) == 0 {
 		return s, errors.New("--interface and --vip are required; see lbd agent --help")

@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/announce/l2"
 )
 
-// openAnnouncer prepares the replies to ARP and neighbour discovery for VIPs; nil: VIPs are
-// routed. It continues the replies of the previous process.
+// openAnnouncer prepares to answer ARP and neighbour discovery for VIPs, starting with the VIPs that the previous
+// process answered for. It returns nil if announce.l2 is not set.
 func (d *daemon) openAnnouncer() *l2.Announcer {
 	held := d.repliesFor()
 	if d.config.Announce.L2 == nil {
@@ -36,7 +36,8 @@ func (d *daemon) repliesFor() []netip.Addr {
 	return vips
 }
 
-// replyFor lets the programs in the kernel reply. Without them, the announcer replies alone.
+// replyFor tells the BPF programs which VIPs to answer for on each interface. Without a datapath, only the announcer
+// answers.
 func (d *daemon) replyFor(vips map[int][]netip.Addr) error {
 	if d.datapath == nil {
 		return nil

@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// newExplain returns the command that `lbctl explain -c` runs. Its input and output are those of the admin API.
+// newExplain returns the command that `lbctl explain -c` runs. It reads and writes the same JSON as the admin API.
 func newExplain() *cobra.Command {
 	c := &cobra.Command{Use: "explain", Hidden: true, Args: usage(cobra.NoArgs)}
 	file := configFlag(c)
@@ -27,7 +27,8 @@ func newExplain() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		// The user may lack the keys and passwords. Routes need only lists of networks, and the explanation fails without them.
+		// Errors are ignored, because the user may not be able to read keys and passwords. Routing needs only the
+		// network lists, and ExplainFile fails if one of those is missing.
 		files, _ := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: stock.Check(filters)})
 		e, err := handler.ExplainFile(cfg, files, q)
 		if errors.As(err, new(*admin.Error)) {

@@ -50,15 +50,16 @@ func healthFile(c *config.Config) string { return filepath.Join(c.Node.RunDir, "
 func (d *daemon) loadHealthFile() {
 	text, err := os.ReadFile(healthFile(d.config))
 	if err == nil {
-		err = d.monitor.Restore(text, d.handover != nil) // the previous binary has probed until now
+		err = d.monitor.Restore(text, d.handover != nil) // after an upgrade, the results are current
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		d.log.Warn("the saved health results are unusable, so all backends are checked again", "err", err)
 	}
 }
 
-// healthChanged reports a change. That of a writer is saved at once: after a crash, the next supervisor would
-// otherwise find the new writer down, and close its connections.
+// healthChanged reports a change in a backend's health. If the backend's role matters (a database primary), the results
+// are saved at once. Otherwise, after a crash, the next supervisor would consider the new primary down and close its
+// connections.
 func (d *daemon) healthChanged(c health.Change) {
 	if c.To.Fails() {
 		d.node.RefreshNames(c.ID.Pool)
@@ -116,8 +117,8 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 	}
 }
 
-// refreshFailingNames looks up the host names of the pools in which requests have failed since the last call. It returns
-// the failures of each pool with names.
+// refreshFailingNames resolves the host names again for pools in which requests have failed since the last call. It
+// returns the failure count of each pool that has host names, to be passed to the next call.
 func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64 {
 	now := map[string]uint64{}
 	for _, p := range d.node.Snapshot().Config.Pools {
@@ -141,8 +142,8 @@ func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64
 	return now
 }
 
-// reportEjections reports backends that workers ejected as events. It also requests checks
-// for them, which may find that they are up.
+// reportEjections records events for backends that workers have ejected. It also asks the monitor to check those
+// backends, which may turn out to be up.
 func (d *daemon) reportEjections(was ejections) ejections {
 	if len(was) == 0 && !d.supervisor.HasEjections() {
 		return was
@@ -160,11 +161,11 @@ func (d *daemon) reportEjections(was ejections) ejections {
 	return now
 }
 
-// ejections has the number of workers that ejected each backend.
+// ejections counts, for each backend, the workers that have ejected it.
 type ejections map[lb.BackendID]int
 
-// changes returns the new ejections with events for the differences: the first worker has
-// ejected a backend, all workers have, or none has any longer.
+// changes returns the current ejections, and an event for each of these transitions: the first worker ejects a backend,
+// all workers have ejected it, or it has returned in all workers.
 func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) {
 	now, events := ejections{}, []lb.Event(nil)
 	for _, b := range loads {

@@ -2,8 +2,9 @@
 //
 //	daemon.Main(daemon.Program{Config: &config.Config{...}})
 //
-// The result is a whole Cirque node, with upgrades under load, the fast path, clusters, lbctl and the dashboard. lbd itself
-// is such a program. The page of package lb has a complete example, and [Program] explains which code runs in which process.
+// The result is a complete Cirque node, with upgrades under load, the fast path, clusters, lbctl and the dashboard. lbd
+// itself is such a program. The documentation of package lb has a complete example, and [Program] explains which code
+// runs in which process.
 //
 // This package is stable, and needs Linux.
 package daemon
@@ -46,11 +47,11 @@ type codedError struct {
 
 func (c codedError) Unwrap() error { return c.error }
 
-// Main runs the program, and exits the process when it ends. The command line has the subcommands of lbd, such as run and
-// validate.
+// Main runs the program, and exits the process when it ends. The command line accepts the subcommands of lbd, such as
+// run and validate.
 //
-// A program can have flags of its own: call flag.Parse before Main, and write them before the subcommand, if any. Other
-// parsers of the command line do not work, because the daemon starts its workers with further arguments.
+// A program can define its own flags: call flag.Parse before Main, and put the flags before the subcommand, if any.
+// Other command-line parsers do not work, because the daemon starts its workers with additional arguments.
 func Main(p Program) {
 	if err := setUp(p); err != nil {
 		journal.Print(os.Stderr, slog.LevelError, err.Error())
@@ -68,21 +69,22 @@ func Main(p Program) {
 	os.Exit(0)
 }
 
-// documentAdvice follows the errors of a saved document, which lbd validate does not read.
+// documentAdvice is printed after errors in the saved shared configuration, which lbd validate does not read.
 const documentAdvice = "This version rejects the shared configuration in data_dir, so changing the configuration file does not help. " +
 	"Start the previous version of lbd, correct the text of `lbctl config show` with `lbctl config apply`, and upgrade again."
 
-// fileAdvice takes its place if the fault is in a file that the document names. No version would start.
+// fileAdvice replaces documentAdvice if the fault is in a file that the shared configuration refers to. In that case
+// the previous version would not start either.
 const fileAdvice = "The shared configuration in data_dir names a file that is missing or invalid. Restore that file, and start lbd again. " +
 	"The newest file in data_dir/generations has that configuration."
 
-// describeDocument returns the message for the errors of a saved document.
+// describeDocument returns the message for errors in the saved shared configuration.
 func describeDocument(es config.Errors) string {
 	text, advice := "lbd: "+strings.ReplaceAll(es.Public(), "; ", "\n")+"\n", fileAdvice
 	for _, e := range es {
 		switch e.Code {
 		case config.CodeFileRead:
-			text += e.Message + "\n" // has only a path that was readable before, so no secret
+			text += e.Message + "\n" // contains only a path that was readable before, so it leaks no secret
 		case config.CodeFileContent, config.CodeFilePair:
 		default:
 			advice = documentAdvice
@@ -116,8 +118,9 @@ func describeError(err error, command string) (string, int) {
 	return "lbd: " + err.Error(), exitError
 }
 
-// mayQuote reports whether the standard error output may get the lines that errors are about. A terminal may. A pipe or
-// file may be a log, so it gets only what each user of the host can read anyway. The journal gets none.
+// mayQuote reports whether errors on stderr may quote the offending configuration lines. A terminal always gets them. A
+// pipe or file may be a log, so it gets them only if every user of the host can read the configuration anyway. The
+// journal never gets them.
 func mayQuote(es config.Errors) bool {
 	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil {
 		return true
@@ -132,7 +135,7 @@ func mayQuote(es config.Errors) bool {
 	return os.Getenv("JOURNAL_STREAM") == ""
 }
 
-// isPublic reports whether all users may read a file, and it takes no values from the environment.
+// isPublic reports whether all users may read a file, and the file uses no environment variables.
 func isPublic(file string) bool {
 	info, err := os.Stat(file)
 	if err != nil || !info.Mode().IsRegular() || info.Mode()&0o004 == 0 {

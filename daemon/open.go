@@ -51,15 +51,15 @@ func loadState(file string) (*node.State, error) {
 	return retryOpen(load, node.ErrLocked)
 }
 
-// If a supervisor is killed while it starts a program, the child keeps all descriptors,
-// such as locks and listeners, until it executes the program. The kernel closes them in no
-// particular order, so a free lock of run_dir does not imply that the others are free.
+// Bounds for retryOpen. If a supervisor is killed between forking a child and the child's exec, the child still holds
+// all descriptors, such as locks and listeners. The kernel then closes them in no particular order, so the others may
+// still be busy after the run_dir lock is free.
 const (
 	openAttempts = 50
 	openPause    = 20 * time.Millisecond
 )
 
-// retryOpen repeats open for up to a second while it fails with the error taken.
+// retryOpen calls open again for up to a second, as long as its error matches taken.
 func retryOpen[T any](open func() (T, error), taken error) (T, error) {
 	for range openAttempts {
 		if v, err := open(); !errors.Is(err, taken) {
@@ -70,8 +70,9 @@ func retryOpen[T any](open func() (T, error), taken error) (T, error) {
 	return open()
 }
 
-// ownBinary returns the path for the next upgrade: the one that lbd was started with,
-// whatever file it names by then. After an upgrade, the handover has the path.
+// ownBinary returns the path that the next upgrade executes. This is the path with which lbd was started, symbolic
+// links included, so repointing a link selects the new binary. After an upgrade, the path comes from the handover
+// instead.
 func ownBinary() (string, error) {
 	running, err := os.Executable() // without symbolic links
 	if err != nil {
@@ -90,10 +91,10 @@ func ownBinary() (string, error) {
 }
 
 func (d *daemon) setLogLevel(c *config.Config) {
-	_ = d.level.UnmarshalText([]byte(c.Log.Level)) // it is valid
+	_ = d.level.UnmarshalText([]byte(c.Log.Level)) // the parser has validated the level
 }
 
-// open creates all parts. Only adopted workers serve yet.
+// open creates all parts of the supervisor. At this point only adopted workers serve traffic.
 func (d *daemon) open() error {
 	c := d.config
 	keys, err := clusterKeys(c, d.file)
@@ -116,12 +117,13 @@ func (d *daemon) open() error {
 	if err := d.listen(); err != nil {
 		return err
 	}
-	// The Report has missing features; Open returns an error only with fastpath.required, or in an upgrade.
+	// Missing features only appear in the datapath's Report. Open returns an error only with fastpath.required, or in
+	// an upgrade.
 	var pathless error
 	if d.datapath, pathless = d.openDatapath(); pathless != nil && c.Fastpath.Required || errors.Is(pathless, l4.ErrNoTakeover) {
 		return codedError{exitMissing, pathless}
 	}
-	if d.datapath != nil && (c.Cluster != nil || len(c.Fastpath.Interfaces) > 0) { // only XDP programs read it
+	if d.datapath != nil && (c.Cluster != nil || len(c.Fastpath.Interfaces) > 0) { // only XDP programs read the heartbeat
 		d.supervisor.SetHeartbeat(d.datapath.LoopHeartbeatFD())
 	}
 	d.announcer = d.openAnnouncer()
@@ -170,8 +172,8 @@ func (d *daemon) acmeOptions(note func(lb.Event)) acme.Options {
 	return o
 }
 
-// listen opens the admin API, or continues with the listeners of the previous supervisor,
-// so that waiting clients get a reply.
+// listen opens the admin API's listeners. It reuses those of the previous supervisor where possible, so that clients
+// waiting in their queues get a reply.
 func (d *daemon) listen() (err error) {
 	c := d.config.Admin
 	if d.handover != nil {
@@ -179,11 +181,11 @@ func (d *daemon) listen() (err error) {
 		d.http = inheritListener(d.handover.HTTP, d.handover.Address, c.HTTP)
 		d.deploy = inheritListener(d.handover.Deploy, d.handover.Group+":"+d.handover.Socket, c.DeployGroup+":"+c.Socket)
 		if d.deploy == nil && d.handover.Deploy > 0 {
-			_ = os.Remove(admin.DeploySocket(d.handover.Socket)) // it has the previous group
+			_ = os.Remove(admin.DeploySocket(d.handover.Socket)) // the socket still belongs to the previous group
 			unix.Close(d.handover.Deploy)
 			d.handover.Deploy = 0
 		}
-		if d.http == nil && d.handover.HTTP > 0 { // the new address may overlap it; a previous binary that returns listens again
+		if d.http == nil && d.handover.HTTP > 0 { // the new address may overlap the old one; a restored previous binary listens again
 			unix.Close(d.handover.HTTP)
 			d.handover.HTTP = 0
 		}
@@ -219,7 +221,7 @@ func (d *daemon) listen() (err error) {
 	return err
 }
 
-// Keyring returns the keys of the cluster; nil: standalone node.
+// keyring returns the cluster's keys, or nil on a standalone node.
 func (d *daemon) keyring() *handler.Keyring {
 	if d.cluster == nil {
 		return nil
@@ -240,7 +242,8 @@ func (d *daemon) keyring() *handler.Keyring {
 func (d *daemon) openDatapath() (*datapath, error) {
 	o := pathOptions(d.config)
 	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
-	o.Replaces = d.handover.revocable() // the previous binary returns, rather than leave its programs without updates
+	// If the takeover fails, restore the previous binary, so that someone still updates its BPF programs.
+	o.Replaces = d.handover.revocable()
 	began := time.Now()
 	p, err := l4.Open(o)
 	d.datapathTime = time.Since(began)
@@ -253,8 +256,8 @@ func (d *daemon) openDatapath() (*datapath, error) {
 	return &datapath{Datapath: p}, nil
 }
 
-// nodeOptions returns the parts of the node. It omits missing ones, because an interface
-// must not contain a nil pointer.
+// nodeOptions returns the parts that the node uses. It leaves missing ones unset, because an interface that holds a nil
+// pointer is not nil.
 func (d *daemon) nodeOptions(pathless error) node.Options {
 	o := node.Options{
 		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
@@ -268,7 +271,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	o.Readiness = d.traffic
 	if d.cluster != nil {
 		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
-		if d.handover == nil { // the previous binary was up to date
+		if d.handover == nil { // after an upgrade, the previous binary was up to date
 			o.CatchUp = d.cluster.CatchUp
 		}
 	}
@@ -283,7 +286,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	return o
 }
 
-// wallClock returns the displayed time. Tests replace it.
+// wallClock returns the time that is shown to users. Tests replace it.
 var wallClock = time.Now
 
 // bootID returns the boot id of the datapath. Without a datapath, each start has a new id,
@@ -323,8 +326,8 @@ func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
 	return l
 }
 
-// vipsOf returns the addresses of the VIPs for which no node of the cluster replies. The kernel
-// of this node would not get the replies of its own programs.
+// vipsOf returns the VIP addresses for which no node of the cluster answers ARP or neighbour discovery. The others
+// cannot be checked, because this node's kernel would not see the replies from its own BPF programs.
 func vipsOf(s *node.Snapshot) []netip.Addr {
 	var all []netip.Addr
 	for _, r := range s.Reach {

@@ -21,14 +21,14 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// What Main derives from its argument. Nothing reads these before setUp has written them.
+// Main derives these variables from its argument. Nothing reads them before setUp has written them.
 var (
 	thisProgram Program
 	filters     map[string]stock.Builder
-	ownFlags    []string // the arguments that the program has parsed itself; each of its processes gets them
+	ownFlags    []string // the arguments that the program parsed itself; they are passed on to each of its processes
 
-	compiled     *render.Document // of Program.Config; nil: a file has the configuration
-	compiledFile string           // its name in messages, whose directory is the base of relative paths
+	compiled     *render.Document // Program.Config rendered as YAML; nil if a file holds the configuration
+	compiledFile string           // the file name that messages use for it; relative paths are resolved against its directory
 )
 
 const compiledName = "Program.Config"
@@ -56,8 +56,8 @@ func setUp(p Program) error {
 	return nil
 }
 
-// compile renders Program.Config. The inode identifies the build: while a process executes a file, the kernel neither
-// lets it change nor reuses its number.
+// compile renders Program.Config as YAML, tagged with the executable's device and inode. These identify the build:
+// while a process executes a file, the kernel neither lets the file change nor reuses its inode number.
 func compile(p Program) (err error) {
 	var exe unix.Stat_t
 	if err := unix.Stat("/proc/self/exe", &exe); err != nil {
@@ -79,7 +79,7 @@ func commandLine() []string {
 	return args
 }
 
-// workerLaunch returns what the workers of this executable need.
+// workerLaunch returns the settings for starting workers from this executable.
 func workerLaunch() supervisor.Launch {
 	l := supervisor.Launch{KeepEnv: !thisProgram.ClearEnv}
 	if thisProgram.Start != nil || len(thisProgram.Filters) > 0 {
@@ -88,7 +88,7 @@ func workerLaunch() supervisor.Launch {
 	return l
 }
 
-// originOf returns the configuration of this program, with its checks.
+// originOf returns the source of this program's configuration, together with the functions that validate it.
 func originOf(file string) node.Origin {
 	o := node.Origin{
 		File: file, Filters: stock.Check(filters), CheckKeys: checkKeys,
@@ -102,7 +102,7 @@ func originOf(file string) node.Origin {
 	return o
 }
 
-// located gives errors in Program.Config their places in Go.
+// located rewrites errors in Program.Config to point at Go fields instead of lines of the rendered YAML.
 func located(err error) error {
 	if compiled == nil {
 		return err
@@ -110,7 +110,8 @@ func located(err error) error {
 	return compiled.Locate(err, compiledFile)
 }
 
-// parseAdopted parses the configuration of running workers. Another build's references to filters mean nothing to this one.
+// parseAdopted parses the configuration that adopted workers are running. If another build rendered it, its filters are
+// not checked, because their references mean nothing in this build.
 func parseAdopted(file string, text []byte) (*config.Config, error) {
 	if compiled != nil && !compiled.Owns(text) {
 		return config.Parse(text, config.Options{File: file})
@@ -122,7 +123,8 @@ var errForeignConfig = errors.New("the worker's Program.Config has different fil
 	"main must build the same routes in each process, in the same order, which a range over a map does not; " +
 	"if main reads them from data that has changed, run `lbctl upgrade`")
 
-// parseInWorker never lets a text select functions for which it was not written.
+// parseInWorker parses a configuration in a worker. It rejects a Program.Config that was rendered for different
+// functions, because its references would select the wrong filters.
 func parseInWorker(file string, text []byte, previous *config.Config) (*config.Config, error) {
 	if compiled != nil && !compiled.Owns(text) {
 		return nil, errForeignConfig

@@ -16,7 +16,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// openReadiness prepares the measurements by which a node of a cluster withdraws.
+// openReadiness prepares the measurements that decide whether a cluster node withdraws itself.
 func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
 	if d.uplink, err = readiness.OpenProber(); err != nil {
 		return err
@@ -30,7 +30,8 @@ func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
 	return nil
 }
 
-// runReadiness measures from the first configuration on, whose VIPs have their local routes.
+// runReadiness starts measuring once the first configuration is applied, because only then do the VIPs have their local
+// routes.
 func (d *daemon) runReadiness(ctx context.Context) (err error) {
 	select {
 	case <-d.node.Serving():
@@ -74,7 +75,7 @@ func hasReadyWorker(s *node.Snapshot) bool {
 	return slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.State == "ready" })
 }
 
-// detached returns why an interface lacks the XDP program although the configuration wants it there; "": none does.
+// detached returns why an interface lacks the XDP program that the configuration asks for, or "" if none lacks it.
 func (d *daemon) detached(f node.Fastpath) string {
 	if d.config.Fastpath.Mode == lb.FastpathOff || len(f.Interfaces) == 0 || f.Mode != string(lb.FastpathOff) {
 		return ""
@@ -87,7 +88,7 @@ func (d *daemon) downPeers() []netip.Addr {
 	if d.datapath == nil || !d.node.Snapshot().Fastpath.Forwards() {
 		return nil
 	}
-	if s := d.node.Snapshot(); plan.AwaitsJoin(s.Epochs, s.Name) { // members answer only the heartbeats of members
+	if s := d.node.Snapshot(); plan.AwaitsJoin(s.Epochs, s.Name) { // peers ignore this node's heartbeats until it has joined
 		return nil
 	}
 	return d.datapath.DownPeers()

@@ -17,8 +17,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// reloadTimeout bounds a reload. It is longer than the time in which the workers must build
-// a configuration, and shorter than the time limit of systemd for ExecReload.
+// reloadTimeout bounds a reload. It is longer than the workers' time limit for building a configuration, and shorter
+// than systemd's timeout for ExecReload.
 const reloadTimeout = 100 * time.Second
 
 func newReload() *cobra.Command {
@@ -61,11 +61,11 @@ therefore fails in that case.`,
 	return c
 }
 
-// adminSocket returns the path of the admin API of the lbd that runs with a file, and the
-// error of the file. An invalid file may still have valid settings with the path.
+// adminSocket returns the admin socket of the lbd that runs with this configuration file, and any error in the file. If
+// the file is invalid, it tries the node's settings alone, and then the defaults.
 func adminSocket(file string) (socket string, rejected error) {
 	_, text, rejected := originOf(file).Parse()
-	for _, settings := range [][]byte{text, config.Settings(text), nil} { // the defaults
+	for _, settings := range [][]byte{text, config.Settings(text), nil} { // nil selects the defaults
 		if c, err := parse(file, settings); err == nil {
 			return c.Admin.Socket, rejected
 		}
@@ -76,13 +76,13 @@ func adminSocket(file string) (socket string, rejected error) {
 // pendingReload is a reload that needs new processes. The next supervisor reads the file and replaces the workers. If either
 // fails, the previous supervisor returns with its settings.
 type pendingReload struct {
-	Request string          `json:"request,omitempty"` // ID of the request, whose repetition gets the result
+	Request string          `json:"request,omitempty"` // the request ID; a client that repeats the request gets the result
 	By      string          `json:"by"`
 	Force   bool            `json:"force,omitempty"`
-	Back    node.Generation `json:"back"` // it has the previous settings
+	Back    node.Generation `json:"back"` // the generation with the previous settings
 }
 
-// reload puts the file in force. If the result has Upgrade, the next supervisor completes it.
+// reload applies the configuration file. If the result has Upgrade set, the next supervisor completes the reload.
 func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := d.awaitHandover(ctx); err != nil {
 		return api.ChangeResult{}, err
@@ -113,10 +113,12 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 	return done, nil
 }
 
-// runningProgram opens the binary of this process. A reload must not start another version that is at its path by now.
+// runningProgram opens the binary of this process. A reload must not start a different version that has since been
+// installed at the same path.
 func runningProgram() (*os.File, error) { return os.Open("/proc/self/exe") }
 
-// continueReload prepares the state of a supervisor that a reload has started, or that returns after its failure.
+// continueReload prepares the state for a supervisor that was started by a reload, or that was restored after such a
+// reload failed.
 func (h *handover) continueReload(state *node.State) error {
 	switch {
 	case h == nil || h.Reload == nil:
@@ -125,7 +127,7 @@ func (h *handover) continueReload(state *node.State) error {
 		return state.Revoke(h.Reload.Back, h.reloadError())
 	}
 	state.ReloadedBy(h.Reload.By, h.Reload.Force)
-	if err := state.Rejected(); err != nil { // it has changed since its check
+	if err := state.Rejected(); err != nil { // the file has changed since the previous supervisor checked it
 		return errors.New(api.Public(err))
 	}
 	return nil

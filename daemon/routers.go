@@ -10,9 +10,9 @@ import (
 	"github.com/cirque-lb/lb/internal/announce/bgp"
 )
 
-// An upgrade or a restart of the supervisor must not end the sessions with routers, because these
-// would send the traffic to other nodes. The next binary gets the connections with their state:
-// after an upgrade in the handover, and after `systemctl restart` from systemd and from a file.
+// An upgrade or restart of the supervisor must not end the BGP sessions, because the routers would then send the
+// traffic to other nodes. So the next binary inherits the connections and their state. In an upgrade, both travel in
+// the handover. In `systemctl restart`, systemd stores the connections and a file holds the state.
 
 // connections returns the descriptors of the sessions.
 func (h *handover) connections() (fds []int) {
@@ -34,11 +34,11 @@ func (d *daemon) resumeSessions() {
 	d.storedSessions = nil
 }
 
-// endSessions ends the sessions with routers. If the previous binary can return, it gets
-// them back.
+// endSessions ends the BGP sessions, or passes them on if the previous binary is about to be restored or another
+// supervisor follows.
 func (d *daemon) endSessions() {
 	switch {
-	case d.speaker == nil: // it was not opened
+	case d.speaker == nil: // the speaker was never opened
 	case d.handover.revocable():
 		d.handover.Sessions = append(d.handover.Sessions, d.speaker.HandOver()...)
 	case d.workersStay:
@@ -48,7 +48,7 @@ func (d *daemon) endSessions() {
 	}
 }
 
-// sessionsFile has the state of the sessions during a restart.
+// sessionsFile returns the path of the file that holds the session state during a restart.
 func (d *daemon) sessionsFile() string {
 	return filepath.Join(d.config.Node.RunDir, "sessions.json")
 }
@@ -74,20 +74,20 @@ func (d *daemon) storeSessions(all []bgp.Handover) {
 	}
 }
 
-// takeSessions returns the sessions that storeSessions has stored. The file is used once, because
-// its state is older than a later connection.
+// takeSessions returns the sessions that storeSessions saved. It removes the file, because the state in it would be
+// stale for any later connection.
 func (d *daemon) takeSessions() (all []bgp.Handover) {
 	text, err := os.ReadFile(d.sessionsFile())
 	if err != nil {
-		return nil // no restart
+		return nil // this start is not a restart
 	}
 	_ = os.Remove(d.sessionsFile())
 	if json.Unmarshal(text, &all) != nil {
-		return nil // of another version
+		return nil // another version wrote the file
 	}
 	for i := range all {
 		name := storedName("bgp", all[i].Peer.String())
-		all[i].Socket = d.storedSockets[name] // 0: systemd has not stored it
+		all[i].Socket = d.storedSockets[name] // 0 if systemd has not stored it
 		if all[i].Socket > 0 {
 			delete(d.storedSockets, name)
 			_ = notify("FDSTOREREMOVE=1\nFDNAME=" + name)

@@ -56,52 +56,54 @@ Signals:
 	return c
 }
 
-// daemon has all parts of the supervisor.
+// daemon holds all parts of the supervisor.
 type daemon struct {
 	config     *config.Config
-	file       string // path from the command line
-	binary     string // path of the program for the next upgrade
+	file       string // path of the configuration file, from the command line
+	binary     string // path of the binary for the next upgrade
 	log        *slog.Logger
-	level      slog.LevelVar // of log
+	level      slog.LevelVar // the log level
 	state      *node.State
 	supervisor *supervisorAdapter
-	datapath   *datapath     // nil: it cannot be opened
-	announcer  *l2.Announcer // nil: VIPs are routed
+	datapath   *datapath     // nil if it could not be opened
+	announcer  *l2.Announcer // nil without announce.l2
 	monitor    *health.Monitor
-	paths      l4.PathProber // of the monitor
+	paths      l4.PathProber // probes service paths for the monitor
 	discovery  *discover.Set
-	interfaces *netdev.Monitor // nil: the node polls the addresses
+	interfaces *netdev.Monitor // nil if the node has to poll for address changes
 	acme       *acme.Manager
-	cluster    *cluster.Cluster       // nil: standalone node
-	external   *sharedconfig.External // of cluster.store; nil: none
-	readiness  *readiness.Controller  // nil: standalone node
-	quorum     *etcdmember.Manager    // nil: standalone node
-	uplink     *readiness.Prober      // of readiness
+	cluster    *cluster.Cluster       // nil on a standalone node
+	external   *sharedconfig.External // the etcd in cluster.store; nil if that is not set
+	readiness  *readiness.Controller  // nil on a standalone node
+	quorum     *etcdmember.Manager    // the embedded store; nil on a standalone node or with cluster.store
+	uplink     *readiness.Prober      // probes the uplink for readiness
 	traffic    *readiness.Traffic
 	speaker    *bgp.Speaker
 	node       *node.Node
 	audit      *admin.AuditLog
 	socket     net.Listener // admin.socket
-	http       net.Listener // admin.http; nil: none
+	http       net.Listener // admin.http; nil if that is not set
 
-	roleChanged chan struct{} // the health file lacks the new result of a backend whose role matters
+	// roleChanged signals that a backend whose role matters has a new result, which must be saved at once.
+	roleChanged chan struct{}
 
-	readOnly net.Listener // admin.read_only_socket; nil: none
-	deploy   net.Listener // for admin.deploy_group; nil: none
+	readOnly net.Listener // admin.read_only_socket; nil if that is not set
+	deploy   net.Listener // the socket for admin.deploy_group, or nil
 
-	storedSockets storedSockets // from systemd, after a supervisor died
+	storedSockets storedSockets // sockets that systemd kept after the previous supervisor died
 
-	storedSessions []bgp.Handover // with routers, after a restart by systemd
+	storedSessions []bgp.Handover // BGP sessions that were saved for a restart by systemd
 
-	identity      steering.BootID                   // of this node in gossip
-	handover      *handover                         // from the previous binary; nil: an ordinary start
+	identity      steering.BootID                   // identifies this node in gossip
+	handover      *handover                         // state from the previous binary; nil after an ordinary start
 	successor     chan *successor                   // receives the program that replaces this one
-	handedOver    chan struct{}                     // closed when the previous binary can no longer return
+	handedOver    chan struct{}                     // closed when the previous binary can no longer be restored
 	awaits        atomic.Pointer[string]            // see upgradeAwaits
 	adminClosed   chan struct{}                     // closed when this program accepts no more commands
 	keptListeners struct{ admin, http, deploy int } // descriptors for a successor
 
-	datapathTime time.Duration // that it took to open the datapath, mostly in the kernel's verifier
+	// datapathTime is how long it took to open the datapath. The kernel's verifier accounts for most of it.
+	datapathTime time.Duration
 
 	triesAgain  bool // the start has failed, and another attempt follows
 	workersStay bool // workers and admin listeners stay open for the next supervisor
@@ -162,11 +164,11 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	return err
 }
 
-// failedWithFile is the error of a start that may succeed with the configuration that ran last. Any step can be the cause,
+// failedWithFile marks a failed start that may succeed with the configuration that ran last. Any step can be the cause,
 // such as a missing certificate or a busy port, so the second attempt opens all parts again.
 type failedWithFile struct{ error }
 
-// startWith is one attempt of start.
+// startWith makes one attempt to start with the given state.
 func startWith(state *node.State, file, binary string, previous *handover, signals chan os.Signal) error {
 	if es := (config.Errors)(nil); errors.As(state.Rejected(), &es) && previous == nil && mayQuote(es) {
 		fmt.Fprintf(os.Stderr, "%s\nlbd starts with the configuration that ran last.\n", es)
@@ -198,14 +200,14 @@ func startWith(state *node.State, file, binary string, previous *handover, signa
 	return d.handOver(next)
 }
 
-// mayFallBack reports whether a failed start gets a second attempt. In an upgrade, the previous binary returns instead.
+// mayFallBack reports whether a failed start gets a second attempt. In an upgrade, the previous binary is restored
+// instead.
 func (d *daemon) mayFallBack(err error) bool {
 	_, isLocked := errors.AsType[*supervisor.LockedError](err)
 	return err != nil && !isLocked && !d.handover.revocable() && d.state.CanFallBack()
 }
 
-// serve runs until a signal or an error of the first configuration ends it, or until an
-// upgrade replaces this program by next.
+// serve runs until a signal ends it, the first configuration fails, or an upgrade replaces this program with next.
 func (d *daemon) serve() (next *successor, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -231,7 +233,7 @@ func (d *daemon) serve() (next *successor, err error) {
 	d.triesAgain = d.mayFallBack(err)
 	if signalled {
 		if d.handover != nil {
-			d.handover.terminating.Store(true) // if the drain hangs, a previous binary that returns must exit as well
+			d.handover.terminating.Store(true) // if the drain hangs and the previous binary is restored, that must exit too
 		}
 		d.workersStay = d.prepareRestart(ctx)
 	}
@@ -249,19 +251,19 @@ func (d *daemon) serve() (next *successor, err error) {
 			if err := <-ended; err != nil { // the signal came during the start
 				d.log.Debug("stop the node", "err", err)
 			}
-			d.handover.confirm() // from here on, the previous binary must not return
+			d.handover.confirm() // from here on, the previous binary must not be restored
 		})
 	}
 	cancel()
 	d.awaitParts()
 	if signalled && !d.workersStay {
-		_ = d.replyFor(nil) // no worker is left; the next start would remove them as well
+		_ = d.replyFor(nil) // no worker is left to serve the VIPs; if this fails, the next start clears them
 	}
 	d.close()
 	return next, err
 }
 
-// awaitParts stops accepting commands, and waits for the parts, whose context has ended.
+// awaitParts stops accepting commands, and waits for all parts to finish. Their context has already ended.
 func (d *daemon) awaitParts() {
 	_ = d.socket.Close() // its server closes it as well, but later
 	close(d.adminClosed)
@@ -310,8 +312,7 @@ func (d *daemon) runShared(ctx context.Context) {
 	d.run("certificates", func() error { return d.acme.Run(ctx) })
 }
 
-// run starts a part that ends with its context. The other parts continue after an error of
-// this part.
+// run starts a part that ends with its context. If the part fails, the error is logged and the other parts continue.
 func (d *daemon) run(what string, f func() error) {
 	d.work.Go(func() {
 		if err := f(); err != nil {
@@ -320,7 +321,8 @@ func (d *daemon) run(what string, f func() error) {
 	})
 }
 
-// A start that lasts gets more time from systemd, because the limits of lbd grow with the configuration.
+// During a slow start, lbd keeps asking systemd for more time, because its own time limits grow with the size of the
+// configuration.
 const (
 	extendEvery   = 30 * time.Second
 	maxExtensions = 60
@@ -333,7 +335,8 @@ func (d *daemon) ready(ctx context.Context) {
 			serving = true
 		case <-time.After(extendEvery):
 			if extensions < maxExtensions {
-				_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", 3*extendEvery.Microseconds())) // the next one may arrive
+				// If this message is lost, the next may still arrive in time.
+				_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", 3*extendEvery.Microseconds()))
 			}
 		case <-ctx.Done():
 			return
@@ -344,7 +347,7 @@ func (d *daemon) ready(ctx context.Context) {
 	}
 	notifyUntilSent(ctx, "READY=1")
 	d.storeSockets()
-	go func() { printNotes(d.node.Config().Notes()) }() // with many routes, neither the watchdog nor an exit should wait for them
+	go func() { printNotes(d.node.Config().Notes()) }() // slow with many routes, so it must not delay the watchdog or an exit
 	d.runWatchdog(ctx)
 }
 

@@ -29,12 +29,13 @@ func (d *daemon) probePath(ctx context.Context, path steering.BackendPath) (deta
 	return detail, err
 }
 
-// endsAtXDP reports whether the backend is a node whose XDP program would send a probe on to any backend.
+// endsAtXDP reports whether the backend is itself a node. Such a path cannot be probed, because that node's XDP program
+// would forward the probe to an arbitrary backend.
 func endsAtXDP(path steering.BackendPath, peers []api.Peer) bool {
 	return path.Forward == "l2" && slices.ContainsFunc(peers, func(p api.Peer) bool { return p.Address == path.Backend.Addr() })
 }
 
-// dialPath is health.Options.DialPath.
+// dialPath implements health.Options.DialPath.
 func (d *daemon) dialPath(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error) {
 	s := d.node.Snapshot()
 	path, found := plan.CheckPath(s.Config, pool, backend)

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 )
 
-// Capturer returns the datapath as a Capturer; nil: there is no datapath.
+// capturer returns the datapath as a Capturer, or nil if there is no datapath.
 func (d *daemon) capturer() handler.Capturer {
 	if d.datapath == nil {
 		return nil
@@ -31,8 +31,8 @@ func (d *daemon) requestExit() {
 	}
 }
 
-// stopTimeoutVariable bounds a stop, whatever drain.timeout is. The container image sets it, because container engines kill a
-// process 10 s after their signal.
+// stopTimeoutVariable names the environment variable that limits how long a stop takes, regardless of drain.timeout.
+// The container image sets it, because container engines kill a process 10 s after signalling it.
 const stopTimeoutVariable = "LBD_STOP_TIMEOUT"
 
 // stopTimeout returns the value of stopTimeoutVariable, or 0 if there is no bound.
@@ -57,7 +57,7 @@ func withLimit(ctx context.Context, limit time.Duration) (context.Context, conte
 // called before the sockets close, so that the node steers no packets to them.
 func (d *daemon) drainAndStop(stopNode func()) error {
 	_ = notify("STOPPING=1")
-	limit, _ := stopTimeout() // start has checked it
+	limit, _ := stopTimeout() // start has validated the variable
 	ctx, cancel := withLimit(context.Background(), limit)
 	defer cancel()
 	d.work.Go(func() {
@@ -85,9 +85,9 @@ func (d *daemon) drainAndStop(stopNode func()) error {
 // leaveTimeout bounds the announcement to peers that this node leaves.
 const leaveTimeout = 2 * time.Second
 
-// drainConnections moves new connections to other nodes before the listeners close, and
-// waits until the open ones end. A standalone node only marks the workers as draining,
-// because no other node can accept its connections. A limit other than 0 bounds the wait.
+// drainConnections moves new connections to other nodes before the listeners close, and waits until the open ones end.
+// A standalone node only marks the workers as draining, because no other node can accept its connections. The wait
+// lasts at most limit; 0 means no limit.
 func (d *daemon) drainConnections(ctx context.Context, limit time.Duration) {
 	select {
 	case <-d.node.Serving():
@@ -117,7 +117,7 @@ func (d *daemon) drainConnections(ctx context.Context, limit time.Duration) {
 // close releases everything. Workers that were not shut down keep serving.
 func (d *daemon) close() {
 	if d.supervisor != nil {
-		_ = d.supervisor.Close() // first, because a change in progress may need the rest
+		_ = d.supervisor.Close() // first, because a change in progress may still use the other parts
 	}
 	if d.discovery != nil {
 		d.discovery.Close()
@@ -142,7 +142,8 @@ func (d *daemon) close() {
 	if d.readOnly != nil {
 		_ = os.Remove(d.config.Admin.ReadOnlySocket)
 	}
-	// A previous binary that returns uses the inherited listeners, and so does a second attempt. Clients find them by their paths.
+	// Keep the socket paths if a restored previous binary or a second attempt will use the inherited listeners, because
+	// clients find them by path.
 	isInherited := d.handover.revocable() || d.handover != nil && d.triesAgain
 	if d.deploy != nil && d.keptListeners.deploy == 0 && !isInherited {
 		_ = os.Remove(admin.DeploySocket(d.config.Admin.Socket))

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// notifyTimeout bounds how long a message waits for a place in the queue of systemd. The
-// queue is short, and systemd does not read it while it is stuck.
+// notifyTimeout bounds how long a message waits for room in systemd's queue. The queue is short, and fills up while
+// systemd is stuck.
 const notifyTimeout = time.Second
 
 // notify sends a state to systemd (sd_notify(3)), optionally with descriptors to store.
@@ -53,15 +53,14 @@ func notifyUntilSent(ctx context.Context, state string) {
 	}
 }
 
-// watchdogInterval returns the longest time without a message that systemd accepts; 0:
-// there is no limit.
+// watchdogInterval returns the longest time that systemd allows between keep-alives, or 0 if there is no watchdog.
 func watchdogInterval() time.Duration {
 	n, _ := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
 	return time.Duration(n) * time.Microsecond
 }
 
-// runWatchdog sends keep-alives to systemd while the loop of the node runs. If the loop
-// hangs, systemd starts another supervisor, and the workers continue to serve.
+// runWatchdog sends keep-alives to systemd as long as the node's loop responds. If the loop hangs, systemd starts
+// another supervisor, and the workers continue to serve.
 func (d *daemon) runWatchdog(ctx context.Context) {
 	limit := watchdogInterval()
 	if limit <= 0 {
@@ -83,8 +82,8 @@ func (d *daemon) runWatchdog(ctx context.Context) {
 // firstStored is the first descriptor that systemd passes (sd_listen_fds(3)).
 const firstStored = 3
 
-// storedSockets has the descriptors that systemd stored for a supervisor that died, by
-// name. Clients of the admin API wait in the queues of these sockets meanwhile.
+// storedSockets maps names to the descriptors that systemd kept after a supervisor died. In the meantime, admin clients
+// wait in the accept queues of these sockets.
 type storedSockets map[string]int
 
 // findStoredSockets reads the descriptors from the environment, and hides them from child
@@ -106,7 +105,7 @@ func findStoredSockets() storedSockets {
 	return s
 }
 
-// take returns the stored listener of an address; nil: there is none.
+// take returns the stored listener for an address, or nil if there is none.
 func (s storedSockets) take(kind, address string) net.Listener {
 	name := storedName(kind, address)
 	fd, ok := s[name]
@@ -130,7 +129,8 @@ func (s storedSockets) drop() {
 	clear(s)
 }
 
-// storedName returns a name without colons, because colons separate names.
+// storedName returns the name under which systemd stores a descriptor. It has no colons, because they separate the
+// names in LISTEN_FDNAMES.
 func storedName(kind, address string) string {
 	return kind + "=" + strings.ReplaceAll(address, ":", "_")
 }

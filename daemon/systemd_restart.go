@@ -13,15 +13,14 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// During `systemctl restart`, the old lbd gets the same signal as during `systemctl stop`.
-// The job list of systemd has the difference. If another lbd starts right away, no client
-// needs to notice: this lbd replaces the workers by those of the binary on disk, and
-// leaves them serving for the next supervisor.
+// During `systemctl restart`, the old lbd gets the same signal as during `systemctl stop`. Only systemd's job list
+// tells the two apart. In a restart, clients need not notice anything: this lbd replaces the workers with new ones from
+// the binary on disk, and leaves them serving for the next supervisor.
 
-// Time limits; after them, the restart continues as a stop and a start.
+// If one of these timeouts expires, the restart continues as an ordinary stop and start.
 const (
-	jobTimeout     = 3 * time.Second  // for the job list of systemd
-	restartTimeout = 60 * time.Second // for the replacement of the workers
+	jobTimeout     = 3 * time.Second  // for reading systemd's job list
+	restartTimeout = 60 * time.Second // for replacing the workers
 )
 
 // isSystemdRestart reports whether systemd stops lbd to start it again.
@@ -84,8 +83,8 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	return true
 }
 
-// renewWorkers replaces the workers for a restart. It leaves that to the next supervisor if they need its configuration,
-// or its environment, which systemd reads again.
+// renewWorkers replaces the workers for a restart. It leaves that to the next supervisor if the workers need that
+// supervisor's Program.Config, or its environment, which systemd rereads on a restart.
 func (d *daemon) renewWorkers(ctx context.Context) error {
 	if compiled != nil || !thisProgram.ClearEnv {
 		return os.WriteFile(d.renewalFile(), nil, 0o600)
@@ -97,11 +96,11 @@ func (d *daemon) renewWorkers(ctx context.Context) error {
 	return d.node.Upgrade(ctx, "", options)
 }
 
-// renewalFile exists while the next supervisor is to replace the workers.
+// renewalFile returns the path of a marker file that tells the next supervisor to replace the workers.
 func (d *daemon) renewalFile() string { return filepath.Join(d.config.Node.RunDir, "replace-workers") }
 
-// directoriesChange reports whether the file on disk has other directories for workers or
-// maps, so that the next supervisor would not find them.
+// directoriesChange reports whether the configuration file now sets a different node.run_dir or fastpath.pins. If so,
+// the next supervisor would not find the workers or the maps.
 func (d *daemon) directoriesChange() bool {
 	text, err := originOf(d.file).ReadMain()
 	if err != nil {

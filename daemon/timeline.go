@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// runTimeline records the traffic for the dashboard and the status, from the time at which the node serves.
+// runTimeline records traffic for the dashboard and the status, starting once the node serves.
 func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
 	o := handler.TimelineOptions{
 		Workers: d.supervisor, Packets: func() []stats.Sample { return nil },
@@ -32,7 +32,8 @@ func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
 	return r
 }
 
-// editAtStart describes the edit with which this supervisor has started, as in a reload that needs new processes.
+// editAtStart describes the configuration change, if any, that took effect when this supervisor started. This happens
+// in a reload that needs new processes.
 func (d *daemon) editAtStart() (generation string, edits map[string]verdict.Edit) {
 	generation = d.node.Snapshot().Generation.String()
 	before := d.state.Replaced()

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// runTraffic judges the traffic from the first configuration on.
+// runTraffic watches the traffic for signs of a broken node, starting once the first configuration is applied.
 func (d *daemon) runTraffic(ctx context.Context) error {
 	select {
 	case <-d.node.Serving():
@@ -21,10 +21,10 @@ func (d *daemon) runTraffic(ctx context.Context) error {
 	}
 }
 
-// idlePoolsEvery is how often a node that receives no SYNs adds up the counters that its workers have last reported.
+// idlePoolsEvery is how often a node that receives no SYNs sums the pool counters that its workers last reported.
 const idlePoolsEvery = 2 * time.Second
 
-// trafficCounter joins the SYNs that the fast path counts with the counters of the workers.
+// trafficCounter combines the fast path's SYN counts with the workers' counters.
 type trafficCounter struct {
 	daemon *daemon
 
@@ -34,7 +34,7 @@ type trafficCounter struct {
 	poolsAt  time.Time
 }
 
-// take implements the argument of readiness.NewTraffic. It sends no request to the workers of an idle node.
+// take returns the counts since its last call, for readiness.NewTraffic. On an idle node it does not query the workers.
 func (c *trafficCounter) take(pending bool) (counts readiness.Counts) {
 	d, s := c.daemon, c.daemon.node.Snapshot()
 	if d.datapath != nil {
@@ -59,7 +59,8 @@ func (c *trafficCounter) take(pending bool) (counts readiness.Counts) {
 	return counts
 }
 
-// takePools returns by how much the counters of each pool have grown. They shrink when a backend is removed.
+// takePools returns how much each pool's counters have grown. It skips a pool whose counters shrank, which happens when
+// a backend is removed.
 func (c *trafficCounter) takePools(loads []stats.BackendLoad) map[string]readiness.PoolCounts {
 	totals, grown := map[string]readiness.PoolCounts{}, map[string]readiness.PoolCounts{}
 	for _, l := range loads {
@@ -75,8 +76,8 @@ func (c *trafficCounter) takePools(loads []stats.BackendLoad) map[string]readine
 	return grown
 }
 
-// addNATFlows counts the handshakes of NAT services as successes of their pool. The fast path counts them by VIP, so
-// that is possible only if all NAT services of the VIP have the same pool.
+// addNATFlows counts completed handshakes of NAT services as successes for their pool. The fast path counts them by
+// VIP, so this works only if all NAT services on the VIP use the same pool.
 func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 	pools, mixed := map[netip.Addr]string{}, map[netip.Addr]bool{}
 	for _, service := range s.Config.Services {
@@ -94,8 +95,9 @@ func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 	}
 }
 
-// addAccepted adds the connections that the workers have accepted. It removes the listeners at which none is expected. While
-// no worker responds, the kernel still completes handshakes, but nobody counts them.
+// addAccepted adds the connections that the workers have accepted to counts. It removes listeners that are not expected
+// to accept any: those that drain, and all of them while no worker responds. In that case the kernel still completes
+// handshakes, but nobody counts them.
 func (c *trafficCounter) addAccepted(counts map[netip.AddrPort]steering.Handshakes, samples []stats.Sample, s *node.Snapshot) {
 	before := c.accepted
 	c.accepted = acceptedByListener(samples)

@@ -37,15 +37,16 @@ const preflightTimeout = 10 * time.Second
 type preflightReply struct {
 	Version  string `json:"version"`
 	Handover int    `json:"handover"`
-	Control  int    `json:"control"`        // oldest version of the control protocol
-	Newest   int    `json:"control_newest"` // 0: the same
+	Control  int    `json:"control"`        // oldest supported version of the control protocol
+	Newest   int    `json:"control_newest"` // newest supported version; 0 means the same as Control
 	Cache    int    `json:"cache"`
 
 	Launch supervisor.Launch `json:"launch,omitzero"`
 	Fixed  map[string]string `json:"fixed,omitempty"` // see fixedSettings; only with a Program.Config
 }
 
-// fixedSettings returns the values by which a supervisor finds the workers and the state of the previous one.
+// fixedSettings returns the settings that an upgrade cannot change, because a supervisor needs them to find the
+// previous one's workers and state. It returns nil without a Program.Config.
 func fixedSettings(c *config.Config) map[string]string {
 	if compiled == nil {
 		return nil
@@ -80,7 +81,7 @@ func newPreflight() *cobra.Command {
 		if _, err := clusterKeys(config, *file); err != nil {
 			return err
 		}
-		fmt.Fprintln(c.OutOrStdout()) // ends what the program's main may have printed
+		fmt.Fprintln(c.OutOrStdout()) // ends any line that the program's main has printed
 		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{
 			thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout, workerLaunch(), fixedSettings(config),
 		})
@@ -88,7 +89,8 @@ func newPreflight() *cobra.Command {
 	return c
 }
 
-// preflight fills in the reply of a binary, or returns the reason why it cannot replace this supervisor.
+// preflight runs a new binary and stores its self-description in reply. It returns an error if the binary cannot
+// replace this supervisor.
 func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflightReply) error {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
@@ -120,7 +122,7 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
 	}
 	fixed := fixedSettings(d.config)
-	for _, field := range slices.Backward(slices.Sorted(maps.Keys(fixed))) { // the defaults of the others follow from Node
+	for _, field := range slices.Backward(slices.Sorted(maps.Keys(fixed))) { // Node.* first, because the other defaults derive from them
 		if reply.Fixed[field] != fixed[field] {
 			return fmt.Errorf("its Config.%s is %q instead of %q, so %w", field, reply.Fixed[field], fixed[field], errFixed)
 		}
@@ -132,7 +134,7 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 	return nil
 }
 
-// outputError is the error of a binary with its output, which can quote the configuration.
+// outputError is the failure of a new binary together with its output, which may quote the configuration.
 type outputError struct {
 	error
 	text string
@@ -145,7 +147,7 @@ func (w *outputError) Public() string { return w.error.Error() }
 
 func (w *outputError) Unwrap() error { return w.error }
 
-// errVersions reports a binary with another handover or control protocol.
+// errVersions reports a binary with an incompatible handover or control protocol version.
 var errVersions = errors.New("version")
 
 // firstLines returns the first 8 lines and at most 1000 bytes of a text.
@@ -183,7 +185,8 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	return nil
 }
 
-// upgradeWorkers replaces the workers, unless only the next supervisor has their configuration.
+// upgradeWorkers replaces the workers. With a Program.Config it only announces the upgrade, because only the next
+// supervisor has the new workers' configuration.
 func (d *daemon) upgradeWorkers(ctx context.Context, program *os.File, l supervisor.Launch, a api.ChangeOptions) error {
 	if compiled != nil {
 		return d.node.AnnounceUpgrade(ctx, a)
@@ -207,7 +210,8 @@ func (d *daemon) upgradeAwaits() string {
 	return ""
 }
 
-// awaitPeers asks the peers, less and less often, until they see this node serve. Only then is it safe to upgrade the next one.
+// awaitPeers polls the peers, with exponential backoff, until they all see this node as serving. Only then is it safe
+// to upgrade the next node.
 func (d *daemon) awaitPeers(ctx context.Context) {
 	const firstPause, maxPause = 50 * time.Millisecond, 2 * time.Second
 	for pause := firstPause; d.cluster != nil; pause = min(2*pause, maxPause) {
@@ -230,7 +234,7 @@ func (d *daemon) awaitPeers(ctx context.Context) {
 // successor is the program that replaces this supervisor.
 type successor struct {
 	program *os.File
-	reload  *pendingReload // nil: an upgrade
+	reload  *pendingReload // nil in an upgrade
 
 	emptyCache bool // see handover.EmptyCache
 }
@@ -239,12 +243,11 @@ type successor struct {
 func (d *daemon) replaceBy(next *successor) {
 	select {
 	case d.successor <- next:
-		<-d.adminClosed // so the next command of the client reaches the successor
+		<-d.adminClosed // so that the client's next command reaches the successor
 	default:
 		next.program.Close()
 	}
 }
 
-// byDescriptor returns a path to an open file that is valid even if another file has its
-// name.
+// byDescriptor returns a path that refers to the open file f, even if f has since been replaced on disk.
 func byDescriptor(f *os.File) string { return fmt.Sprintf("/proc/self/fd/%d", f.Fd()) }

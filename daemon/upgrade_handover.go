@@ -36,24 +36,24 @@ import (
 // configuration as after a crash. A handover passes the remaining state, which exists only
 // in a running supervisor.
 //
-// Four safeguards cover a binary that fails, from the cheapest to the most expensive. A
-// preflight checks that the binary starts, reads the file and supports the same protocol
-// versions. The workers are replaced first, which shows that the binary can serve. A
-// successor that fails, or does not serve in time, executes the old binary again. And a
-// guard, a process of the old binary, becomes the supervisor if the successor dies.
+// Four safeguards protect against a faulty binary, listed from the cheapest to the most expensive:
+//   - A preflight checks that the binary starts, reads the configuration file and supports the same protocol versions.
+//   - The workers are replaced first, which shows that the binary can serve.
+//   - A successor that fails, or does not serve in time, executes the old binary again.
+//   - A guard, which is a process running the old binary, becomes the supervisor if the successor dies.
 
 // handoverVersion is the version of the JSON form of a handover.
 const handoverVersion = 2
 
-// handoverEnv names the environment variable with the handover.
+// handoverEnv names the environment variable that carries the handover.
 const handoverEnv = "LBD_HANDOVER"
 
-// Time limits of a successor. The first two grow by handover.Extra.
+// Timeouts for a successor. handover.Extra is added to the first two.
 const (
 	serveTimeout   = 20 * time.Second // until the node serves
 	guardTimeout   = serveTimeout + 10*time.Second
-	workersTimeout = 30 * time.Second // more for a reload, whose successor replaces the workers
-	mainTimeout    = 5 * time.Second  // for the message to systemd about the new PID
+	workersTimeout = 30 * time.Second // added if the successor must also replace the workers, as in a reload
+	mainTimeout    = 5 * time.Second  // for telling systemd the new main PID
 )
 
 // handover is the state that a supervisor passes to the binary that replaces it. Listeners,
@@ -63,34 +63,35 @@ type handover struct {
 	From    string          `json:"from"`              // version of the previous lbd
 	Path    string          `json:"path"`              // path of the binary for the next upgrade
 	Tried   string          `json:"tried,omitempty"`   // path of the executed binary
-	PID     int             `json:"pid"`               // of the supervisor
+	PID     int             `json:"pid"`               // the supervisor's PID
 	RunDir  string          `json:"run_dir"`           // directory of the supervisor's lock
 	Boot    steering.BootID `json:"boot"`              // identifies the node in gossip
 	Admin   int             `json:"admin"`             // listener of the admin API
 	Socket  string          `json:"socket"`            // path of the admin API
-	HTTP    int             `json:"http,omitempty"`    // listener of admin.http; 0: none
+	HTTP    int             `json:"http,omitempty"`    // listener of admin.http; 0 if there is none
 	Address string          `json:"address,omitempty"` // address of admin.http
-	Deploy  int             `json:"deploy,omitempty"`  // listener of the deploy socket; 0: none
-	Group   string          `json:"group,omitempty"`   // its admin.deploy_group
+	Deploy  int             `json:"deploy,omitempty"`  // listener of the deploy socket; 0 if there is none
+	Group   string          `json:"group,omitempty"`   // admin.deploy_group of the deploy socket
 	Old     int             `json:"old"`               // the previous binary
-	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; a byte confirms that the successor serves
+	Guard   int             `json:"guard,omitempty"`   // pipe to the guard; writing a byte confirms that the successor serves
 	Watch   int             `json:"watch,omitempty"`   // PID of the guard
 	Program int             `json:"program,omitempty"` // the executed file, which the interpreter of a script reads
-	Signals []int           `json:"signals,omitempty"` // received and not handled yet
-	Extra   time.Duration   `json:"extra,omitempty"`   // ns that the successor gets for the size of the configuration and the speed of the host
-	Failure string          `json:"failure,omitempty"` // error of the successor, for the previous binary
+	Signals []int           `json:"signals,omitempty"` // signals that were received but not handled yet
+	Extra   time.Duration   `json:"extra,omitempty"`   // extra time for the successor, in ns; depends on configuration size and host speed
+	Failure string          `json:"failure,omitempty"` // why the successor failed; set for a restored previous binary
 
-	Reload   *pendingReload `json:"reload,omitempty"`   // nil: an upgrade
-	Sessions []bgp.Handover `json:"sessions,omitempty"` // with routers, until a process resumes them
+	Reload   *pendingReload `json:"reload,omitempty"`   // nil in an upgrade
+	Sessions []bgp.Handover `json:"sessions,omitempty"` // BGP sessions, until a process resumes them
 
-	EmptyCache bool `json:"empty_cache,omitempty"` // the successor starts workers, which cannot read the cache of the old ones
+	// EmptyCache is set if the successor starts workers that cannot read the old workers' cache.
+	EmptyCache bool `json:"empty_cache,omitempty"`
 
-	once        sync.Once // guards the end of the handover: confirmed or reverted
+	once        sync.Once // ensures that the handover is either confirmed or reverted, not both
 	confirmed   atomic.Bool
-	terminating atomic.Bool // a signal to exit is received, and not handled yet
+	terminating atomic.Bool // a signal to exit was received but not handled yet
 }
 
-// inherited returns the handover from the environment; nil: an ordinary start.
+// inherited returns the handover from the environment, or nil after an ordinary start.
 func inherited() (*handover, error) {
 	text := os.Getenv(handoverEnv)
 	if text == "" {
@@ -104,8 +105,7 @@ func inherited() (*handover, error) {
 	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
 		unix.CloseOnExec(fd)
 	}
-	// After an execution by descriptor, the kernel shows the number of the descriptor as
-	// the name.
+	// After an exec by descriptor, the kernel uses the descriptor's number as the process name, so set the name again.
 	_ = os.WriteFile("/proc/self/comm", []byte("lbd"), 0)
 	if h.Version != handoverVersion {
 		return h, fmt.Errorf("the handover has version %d, but this lbd supports version %d", h.Version, handoverVersion)
@@ -142,8 +142,8 @@ func inheritListener(fd int, was, want string) net.Listener {
 	return l
 }
 
-// confirm ends the handover, because this binary serves or exits as requested. The
-// previous binary cannot return after it.
+// confirm ends the handover, because this binary is serving or was asked to exit. After that, the previous binary
+// cannot be restored.
 func (h *handover) confirm() {
 	if h == nil {
 		return
@@ -176,9 +176,8 @@ func (h *handover) revocable() bool {
 	return h != nil && h.Old > 0 && h.Failure == "" && !h.confirmed.Load()
 }
 
-// revert executes the previous binary again, and passes it the signals that were not
-// handled. It returns only if there is no previous binary, or if the execution fails. The
-// error includes why.
+// revert executes the previous binary again, and passes it the signals that were not handled. It returns only if there
+// is no previous binary to restore, or if the exec fails. The returned error then wraps the argument why.
 func (h *handover) revert(why error, missed chan os.Signal) error {
 	if why == nil || !h.revocable() {
 		return why
@@ -199,16 +198,17 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 
 // execute replaces this process. The successor gets the signals that were not handled.
 //
-// Until it has installed its handlers, SIGUSR1 and SIGUSR2 stay blocked. The Go runtime unblocks the
-// other three, and they would end the process. So SIGHUP and SIGINT are ignored meanwhile, which
-// loses no reload, because the successor reads the file later. SIGTERM is left to the guard.
+// SIGUSR1 and SIGUSR2 stay blocked until the successor has installed its handlers. That does not work for the other
+// three signals: the Go runtime unblocks them early, and they would end the process. So SIGHUP and SIGINT are ignored
+// in the meantime. No reload is lost, because the successor reads the file afterwards. If SIGTERM ends the process, the
+// guard deals with it.
 func (h *handover) execute(path string, missed chan os.Signal) error {
 	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
 			return fmt.Errorf("hand descriptor %d over: %w", fd, err)
 		}
 	}
-	runtime.LockOSThread() // signal masks belong to a thread, and only this one survives the execution
+	runtime.LockOSThread() // signal masks are per thread, and only this thread survives the exec
 	defer runtime.UnlockOSThread()
 	blockSignals()
 	h.Signals = append(h.Signals, pendingSignals(missed)...)
@@ -222,11 +222,12 @@ func (h *handover) execute(path string, missed chan os.Signal) error {
 	return fmt.Errorf("execute %s: %w", path, err)
 }
 
-// ignoreSignal lets the kernel discard a signal, also after an execution, and returns the function that restores its handler.
-// signal.Ignore is no substitute: the Go runtime ends the process if another thread is entering the handler at that moment.
+// ignoreSignal makes the kernel discard a signal, even after an exec, and returns a function that restores its handler.
+// signal.Ignore cannot be used: the Go runtime ends the process if another thread is entering the handler at that
+// moment.
 func ignoreSignal(s syscall.Signal) (restore func()) {
 	const sigIgn, maskBytes = 1, 8
-	type action struct{ handler, flags, restorer, mask uint64 } // of rt_sigaction(2) on amd64 and arm64
+	type action struct{ handler, flags, restorer, mask uint64 } // the layout for rt_sigaction(2) on amd64 and arm64
 	swap := func(to action) (old action) {
 		// It fails only for an invalid signal or address.
 		_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&to)), uintptr(unsafe.Pointer(&old)), maskBytes, 0, 0)
@@ -240,8 +241,7 @@ func ignoreSignal(s syscall.Signal) (restore func()) {
 // them would end the process.
 var supervisorSignals = []os.Signal{unix.SIGHUP, unix.SIGTERM, unix.SIGINT, unix.SIGUSR1, unix.SIGUSR2}
 
-// blockSignals blocks supervisorSignals on this thread, the only one that survives an
-// execution.
+// blockSignals blocks supervisorSignals on this thread, the only one that survives an exec.
 func blockSignals() {
 	var set unix.Sigset_t
 	for _, s := range supervisorSignals {
@@ -254,10 +254,9 @@ func blockSignals() {
 // signalTimeout bounds the wait for signals that have arrived and are not in the channel yet.
 const signalTimeout = time.Second
 
-// pendingSignals returns the signals that this process has received and not handled. The Go
-// runtime delivers signals in batches, and on a busy host with a delay. A signal of its own
-// that returns shows that all earlier batches are delivered, and a second one that the batch
-// of the first is complete.
+// pendingSignals returns the signals that this process has received but not handled. The Go runtime delivers signals in
+// batches, and late on a busy host. To flush them, the process sends itself SIGWINCH twice. When the first arrives, all
+// earlier batches have been delivered. When the second arrives, so has the rest of the first one's batch.
 func pendingSignals(missed <-chan os.Signal) (all []int) {
 	if missed == nil {
 		return nil
@@ -303,7 +302,7 @@ func (d *daemon) awaitServing(ctx context.Context) {
 	}
 }
 
-// awaitHandover returns when the node serves, and the previous binary can no longer return.
+// awaitHandover waits until the node serves and the previous binary can no longer be restored.
 func (d *daemon) awaitHandover(ctx context.Context) error {
 	if err := d.node.AwaitServing(ctx); err != nil {
 		return err
@@ -336,7 +335,8 @@ func (h *handover) upgradeFailure() string {
 	return fmt.Sprintf("the supervisor of %s was not ready, so the old one continues: %s", h.Tried, h.Failure)
 }
 
-// problems reports a reverted upgrade. Its request has succeeded, because the response precedes the start of the successor.
+// problems reports a reverted upgrade in the status. The upgrade request itself succeeded, because it is answered
+// before the successor starts.
 func (h *handover) problems() []api.Problem {
 	if h == nil || h.Failure == "" || h.Reload != nil {
 		return nil
@@ -361,14 +361,16 @@ func (d *daemon) handOver(to *successor) error {
 		Version: handoverVersion, From: thisVersion(), Path: d.binary, Tried: next.Name(), Boot: d.identity, RunDir: d.config.Node.RunDir,
 		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http, Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
 		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
-		// The successor loads the BPF programs, parses the file and the text of the workers, and they build it.
+		// The successor must load the BPF programs and parse both the file and the workers' configuration, and the
+		// workers must build it.
 		Extra: 3 * (d.datapathTime + d.supervisor.BuildTime()),
 	}
 	h.Reload, h.EmptyCache = to.reload, to.emptyCache
 	if h.Reload != nil || compiled != nil { // the successor replaces the workers
 		h.Extra += workersTimeout + workerLaunch().StartTime
 	}
-	// A successor sends no keep-alive before it serves, and the watchdog of systemd must not end it before its guard would.
+	// A successor sends no keep-alive until it serves. Extend systemd's timeout, so that the guard gets to act before
+	// the watchdog does.
 	_ = notify(fmt.Sprint("EXTEND_TIMEOUT_USEC=", (guardTimeout + h.Extra + watchdogInterval()).Microseconds()))
 	if err := h.startGuard(); err != nil {
 		d.log.Warn("the upgrade runs without a guard process", "err", err)
@@ -376,7 +378,7 @@ func (d *daemon) handOver(to *successor) error {
 	h.Sessions = d.speaker.HandOver() // last, so that the routers notice only a short silence
 	why := h.execute(byDescriptor(next), d.signals)
 	next.Close()
-	defer runtime.KeepAlive(old) // h has its descriptor
+	defer runtime.KeepAlive(old) // h uses old's descriptor
 	return h.revert(why, d.signals)
 }
 
@@ -423,9 +425,8 @@ func (h *handover) startGuard() error {
 	if err != nil {
 		return err
 	}
-	// The descriptors have the numbers of the guard, which follow standard error. The guard
-	// gets no listener: while no supervisor serves the admin API, connections must be
-	// refused.
+	// The descriptor numbers in g are those that the guard will see, starting at 3. The guard gets no listener, so that
+	// admin connections are refused while no supervisor is running.
 	g := &handover{Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardBinary}
 	g.Extra, g.Reload = h.Extra, h.Reload
 	program, err := unix.FcntlInt(uintptr(h.Old), unix.F_DUPFD_CLOEXEC, 10)
@@ -497,8 +498,8 @@ func guard(args []string) int {
 	return exitError
 }
 
-// terminated reports whether SIGTERM has ended a process. Linux reports this since 6.15, once the
-// parent has waited for the process.
+// terminated reports whether SIGTERM ended a process. Linux reports this since 6.15, once the parent has waited for the
+// process.
 func terminated(pidfd int) bool {
 	info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
 	if unix.IoctlPidfdInfo(pidfd, &info) != nil || info.Mask&unix.PIDFD_INFO_EXIT == 0 {
@@ -507,12 +508,12 @@ func terminated(pidfd int) bool {
 	return unix.WaitStatus(info.Exit_code).Signal() == unix.SIGTERM
 }
 
-// restartGrace is the time that the guard leaves to systemd for a restart of lbd. The
-// workers serve meanwhile.
+// restartGrace is how long the guard waits for systemd to restart lbd before it takes over itself. The workers keep
+// serving in the meantime.
 const restartGrace = 1500 * time.Millisecond
 
-// otherSupervisorStarted reports whether another supervisor than the process was has
-// started. It tries the lock only at the end, because a starting supervisor needs the lock.
+// otherSupervisorStarted reports whether a supervisor other than the process with PID was has started. It tries to take
+// the lock only at the end, so as not to block a supervisor that is starting.
 func otherSupervisorStarted(dir string, was int) bool {
 	for end := time.Now().Add(restartGrace); time.Now().Before(end); time.Sleep(restartGrace / 30) {
 		if pid := supervisor.LockedBy(dir); pid != 0 && pid != was {

@@ -74,7 +74,8 @@ func parseFile(file string) (*config.Config, error) {
 	return c, nil
 }
 
-// printNotes is for a start or a reload, whose output may be a log. If that must not quote the file, it gets only the places.
+// printNotes prints the configuration's notes at a start or reload. If the output may be a log that must not quote the
+// file, it prints only their positions.
 func printNotes(notes config.Errors) {
 	switch {
 	case len(notes) == 0:
@@ -87,8 +88,8 @@ func printNotes(notes config.Errors) {
 	}
 }
 
-// checkFiles reads and checks the files that a configuration names. With skipMissing, those that do not exist are empty, and
-// it returns their names.
+// checkFiles reads and checks the files that a configuration refers to. With skipMissing, it treats files that do not
+// exist as empty, and returns their names in missing.
 func checkFiles(c *config.Config, file string, skipMissing bool) (files map[string][]byte, missing []string, err error) {
 	skipped := map[string][]byte{}
 	read := func(name string) ([]byte, error) {
@@ -124,7 +125,8 @@ func checkFolders(c *config.Config, file string, skipMissing bool) (missing []st
 	return missing, nil
 }
 
-// contentsOf counts the objects of a configuration. It omits the layer that a file does not use.
+// contentsOf summarises how many objects of each kind a configuration has. It omits services if there are none, and
+// listeners and routes if there are only services.
 func contentsOf(c *config.Config) string {
 	var parts []string
 	if len(c.Services) == 0 || len(c.Listeners)+len(c.Routes) > 0 {

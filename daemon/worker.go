@@ -39,17 +39,17 @@ func newProxy(s worker.Start) (worker.Server, error) {
 		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits,
 		Span: spans.Add, Start: thisProgram.Start,
 	})
-	// These two are costly, and /metrics has their names for the supervisor.
+	// These two collectors are costly, and /metrics already uses their metric names for the supervisor.
 	prometheus.Unregister(collectors.NewGoCollector())
 	prometheus.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return workerProxy{p, spans, new(discovered.Cache), &ownmetrics.Reader{From: prometheus.DefaultGatherer, Log: s.Log}}, err
 }
 
-// workerProxy adapts an proxy.Proxy and the exporter of its spans to package worker.
+// workerProxy adapts a proxy.Proxy and its span exporter to package worker.
 type workerProxy struct {
 	*proxy.Proxy
 	spans *otlp.Exporter
-	found *discovered.Cache // the worker prepares one configuration at a time
+	found *discovered.Cache // needs no lock, because the worker prepares one configuration at a time
 	own   *ownmetrics.Reader
 }
 

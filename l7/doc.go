@@ -9,7 +9,8 @@
 //	}}
 //	route := config.Route{Filters: []config.Filter{guard}, Pool: "app"}
 //
-// The page of package lb has a whole program. For a filter that a configuration file names, write a [Builder].
+// The documentation of package lb has a complete program. For a filter that a configuration file can name, write a
+// [Builder].
 //
 // # Where to look
 //
@@ -26,12 +27,13 @@
 // # Rules
 //
 //   - Phases run on an event loop and must not block, unless the filter sets Blocking.
-//   - One Filter serves many requests at once, on several threads. Guard its variables with a mutex, and keep the state
-//     of one request in a [Local].
-//   - Strings stay valid, but a [Session], its Header slices and the pieces of a body are reused. Give a goroutine copies.
-//   - Filters run in a worker process without privileges. It opens files and starts programs only if daemon.Program
+//   - One Filter serves many requests at once, on several threads. Guard its variables with a mutex, and keep
+//     per-request state in a [Local].
+//   - Strings stay valid, but a [Session], its Header slices and body chunks are reused. Copy them before passing them
+//     to a goroutine.
+//   - Filters run in an unprivileged worker process. It can open files and start programs only if daemon.Program
 //     declares them in Read, Write or Exec.
-//   - If a filter names the user in a header, list that in Identity, so that no client can send it.
+//   - If a filter passes the user's name in a header, list that header in Identity, so that no client can forge it.
 //
 // This package is stable, and also compiles on macOS.
 package l7

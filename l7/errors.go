@@ -21,36 +21,35 @@ func (s Source) String() string {
 	return [...]string{"proxy", "client", "upstream"}[min(s, FromUpstream)]
 }
 
-// Error is the reason why a client did not get a complete response of a backend. Filters
-// return it from their phases to choose status and reason themselves; every other error
-// of a filter becomes a 500.
+// Error says why a client did not get a complete response from a backend. A filter returns one from a phase to choose
+// the status and reason itself. Any other error from a filter becomes a 500.
 type Error struct {
-	// Status is the status of the response, 500 if it is 0. Without effect if a response
-	// has begun: that one is aborted.
+	// Status is the response status; 0 means 500. If the response has already begun, Status is ignored and the response
+	// is aborted.
 	Status int
 	Source Source
 	Reason lb.Reason // for the log line and the metrics
 	Sent   bool      // the backend may have received a part of the request
 	Err    error     // for the log line; may be nil
-	// RetryAfter is the Retry-After of a 429 or 503, rounded up to seconds, at least 1 s.
+	// RetryAfter sets the Retry-After header of a 429 or 503. It is rounded up to whole seconds, and is at least 1 s.
 	RetryAfter time.Duration
-	// Header holds further fields of the response, such as WWW-Authenticate.
+	// Header holds additional response fields, such as WWW-Authenticate.
 	Header Header
 
-	// Failure is the kind of a failed attempt. The proxy sets it.
+	// Failure says how an attempt failed. The proxy sets it.
 	Failure Failure
 }
 
-// Failure is the kind of a failed attempt. It decides whether a retry is safe.
+// Failure says how an attempt failed. It decides whether a retry is safe.
 type Failure uint8
 
 // The kinds of failures.
 const (
 	FailedOther      Failure = iota
 	FailedConnect            // no connection could be opened, or none is free
-	FailedNoResponse         // the connection ended before a byte of a response
+	FailedNoResponse         // the connection ended before the first byte of a response
 	FailedRefused            // the backend refused the stream: it did not process the request
-	FailedGoaway             // the stream is above the last one of a GOAWAY (RFC 9113, section 6.8)
+	FailedGoaway             // the stream's ID is above the last stream ID in a GOAWAY (RFC 9113, section 6.8)
 	FailedTimeout            // the response was late, or the backend did not read the request
 	FailedStatus             // the status of the response is in retry.status, or a RetryStatus phase returned true
 )

@@ -6,128 +6,140 @@ import (
 	"net/netip"
 )
 
-// Filter reads or changes the requests and responses of a listener or a route. It has one function per
-// phase, and those that are nil cost nothing. Phases of the request run from the listener's
-// first filter to the route's last, phases of the response from the last to the first. If a filter
-// responds itself, only the filters before it see that response. For a request that the filter's when or unless
-// excludes, no phase runs.
+// Filter reads or changes the requests and responses of a listener or a route. It has one function per phase, and nil
+// functions cost nothing. Request phases run from the listener's first filter to the route's last, and response phases
+// run in the reverse order. If a filter responds itself, only the filters before it see that response. No phase runs
+// for a request that the filter's when or unless condition excludes.
 //
 // Phases run on the event loop and must not block unless Blocking is set. One Filter serves
 // many requests at once, on several threads. Keep the state of a single request in a Local.
 //
-// An error that a phase returns ends the request, see Error. A panic ends it with a 500. A phase that changes
-// the path to one for which IsResolved is false ends it with a 400.
+// If a phase returns an error, the request ends; see Error. A panic ends it with a 500. If a phase changes the path to
+// one for which IsResolved is false, the request ends with a 400.
 type Filter struct {
-	// Name appears in logs and metrics. The default is the name in the configuration file, or in a
-	// config.Config the name of one of its functions.
+	// Name appears in logs and metrics. It defaults to the name in the configuration file or, in a config.Config, to
+	// the name of one of the filter's functions.
 	Name string
 
-	// Blocking filters may block: each of their phases runs on a goroutine, while the
-	// request waits. While 256 phases of a worker do so, only clients with few of them get
-	// more, up to 512. Other requests get a 503.
+	// Blocking lets the filter's phases block: each runs on a goroutine while the request waits. Once 256 phases are in
+	// progress in a worker, only clients that have few of them may start more, up to 512 in total. Other requests get a
+	// 503.
 	Blocking bool
 
-	// MaxBlocking gives the filter its own bound on phases in progress, in place of those 256. Raise it for a filter
-	// that holds requests, for example until a backend has started. Each waiting phase costs a goroutine.
-	// Hold them in Request, which runs once, and not in Pick. Each route that has the filter counts separately.
+	// MaxBlocking gives the filter its own limit on phases in progress, instead of the shared 256. Raise it for a
+	// filter that holds requests back, for example until a backend has started. Each waiting phase costs a goroutine.
+	// Wait in Request, which runs once, not in Pick. The limit applies separately to each route that uses the filter.
 	MaxBlocking int
 
-	// Borrows saves a copy of each head. The strings of a request and its response then point into memory that the next
-	// request overwrites, so the filter must not keep one, as the key of a map for example, without strings.Clone.
-	// It must also return a new Response each time, because other filters change it.
+	// Borrows avoids copying each message head. The strings of a request and its response then point into memory that
+	// the next request overwrites. So the filter must call strings.Clone on any string that it keeps, such as a map
+	// key. It must also return a new Response each time, because other filters change it.
 	Borrows bool
 
 	// Inline reports whether the Request phase of a Blocking filter can run on the loop for
 	// this request, because it will not block.
 	Inline func(*Session) bool
 
-	// Identity names request fields that backends trust because this filter sets them, such
-	// as the user's name. The proxy removes them from the requests and trailers of clients
-	// before routing, on all listeners and routes. Fields that clients send on their own behalf, such as Authorization and
-	// Cookie, are removed only on this filter's route, and from other requests to its backends. docs/guides/headers.md lists them.
+	// Identity lists request headers that backends trust because this filter sets them, such as one with the user's
+	// name. So that clients cannot forge them, the proxy removes them from client headers and trailers before routing,
+	// on all listeners and routes.
+	//
+	// Headers that clients legitimately send, such as Authorization and Cookie, are an exception. They are removed only
+	// on this filter's route, and from other requests to the same backends. docs/guides/headers.md lists them.
 	Identity []string
 
-	// Cacheable permits the filter after `cache`, where it runs only when the cache fetches a response. Set it if its
-	// Request, Pick and Upstream phases depend only on the URL and on what the cache has in its key. They get a new
-	// Session, without the Locals of earlier filters.
+	// Cacheable allows the filter to come after `cache`, where it runs only when the cache fetches a response. Set it
+	// if the Request, Pick and Upstream phases depend only on the URL and on the other parts of the cache key. These
+	// phases then get a new Session, without the Locals of earlier filters.
 	//
-	// Without it, these phases count as guards, and the
-	// configuration is rejected, because strangers would get stored responses without passing them.
+	// Without Cacheable, the proxy assumes that these phases control access. It rejects a configuration that puts the
+	// filter after `cache`, because clients would get stored responses without passing the filter.
 	Cacheable bool
 
-	// Authorizes declares that the filter rejects clients by their address or credentials. The command validate then
-	// warns about routes by which a request reaches the same backends without it.
+	// Authorizes declares that the filter rejects clients by their address or credentials. The validate command then
+	// warns about routes that let a request reach the same backends without passing the filter.
 	Authorizes bool
 
-	// Authenticates declares that the backend can tell the users of this filter apart, although
-	// the request may have neither Authorization nor a field of Identity. The cache treats their
-	// requests as ones with Authorization.
+	// Authenticates declares that the backend can tell this filter's users apart, even if the request has neither
+	// Authorization nor a header listed in Identity. The cache then treats these requests as if they had an
+	// Authorization header.
 	Authenticates bool
 
-	// RewritesPath declares that the backend gets another path than the client sent. The proxy then rejects paths
-	// such as /app/..%2Fsecret with a 400: some backends resolve the dots, and would leave the new prefix.
+	// RewritesPath declares that the backend gets a different path from the one that the client sent. The proxy then
+	// rejects paths such as /app/..%2Fsecret with a 400, because some backends would resolve the dots and escape from
+	// the new prefix.
 	RewritesPath bool
-	// AddsNoRights declares that a request has no more rights at the backend after the filter than before. If
-	// backends may read a path as that of another route, the proxy serves it only by a route that has the filters of
-	// both, and no further ones except such filters.
+	// AddsNoRights declares that the filter gives a request no additional rights at the backend. This matters for an
+	// ambiguous path, which backends may read as belonging to another route. The proxy serves such a path only through
+	// a route that has the filters of both routes, and whose other filters all set AddsNoRights.
 	AddsNoRights bool
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass it.
 	// The proxy then does not check their headers again.
 	ReadOnly bool
 
-	// Start does what must succeed before the filter gets a request, such as loading a list. Each worker calls it once for
-	// each filter that it builds: at its own start, and for a change of the configuration, even if that is not applied in
-	// the end. The command validate never calls it. An error or a panic fails the start, the upgrade or the reload with
-	// that message, and what served before keeps serving.
+	// Start does whatever must succeed before the filter gets a request, such as loading a list. Each worker calls it
+	// once for each filter that it builds: when the worker starts, and when the configuration changes, even if the
+	// change is abandoned later. The validate command never calls it. An error or a panic fails the start, upgrade or
+	// reload with that message, and the previous workers or configuration keep serving.
 	//
-	// A worker calls the Start functions one after the other, and they have 30 s together. The context ends only if
-	// that time passes or one of them fails, so a client may keep it.
+	// A worker calls the Start functions one after the other, with a shared time limit of 30 s. The context ends only
+	// if that limit is exceeded or one of them fails, so a long-lived client may keep using it.
 	Start func(context.Context) error
 
-	// Run does work in the background, such as refreshing a list. Each worker calls it on a goroutine when it commits
-	// the configuration, never for a validation; requests do not wait for it. It continues across reloads that keep the
-	// filter, see Builder. Its context ends after the filter was replaced and its last request has ended, or when the
-	// worker exits, which waits 1 s for it. After an error or a panic the proxy logs that, and calls Run again after 1 s,
-	// and twice as late each further time, up to 1 min. It cannot recover panics of goroutines that Run starts.
+	// Run does background work, such as refreshing a list. Each worker calls it on a goroutine when it commits the
+	// configuration, and never during validation. Requests do not wait for it. It continues across reloads that keep
+	// the filter; see Builder.
+	//
+	// Its context ends once the filter has been replaced and its last request has ended, or when the worker exits. An
+	// exiting worker waits 1 s for Run to return. If Run returns an error or panics, the proxy logs that and calls it
+	// again after 1 s, doubling the delay each time up to 1 min. Panics in goroutines that Run starts are not
+	// recovered.
 	Run func(context.Context) error
 
-	// Gauges reports present values of the filter, such as the length of a list, by one call of set for each. They become
-	// lbd_filter_state with the labels name and pid, because only the reader knows whether the values of workers add up.
-	// Those of a worker's filters with one name do. Names and values have the bounds of Session.Observe. It runs off the
-	// loop whenever a worker reports its metrics, concurrently with itself and all other functions, and must not block.
+	// Gauges reports the filter's current values, such as the length of a list, by calling set once for each. They
+	// appear as lbd_filter_state with the labels name and pid. The proxy does not sum them across workers, because only
+	// you know whether a sum makes sense. Within one worker, values with the same name are summed. Names and values
+	// have the same limits as in Session.Observe.
+	//
+	// Gauges runs off the loop whenever a worker reports its metrics. It may run concurrently with itself and with all
+	// other functions, and must not block.
 	Gauges func(set func(name string, v float64))
 
-	// Connect decides about each new connection of a listener that has the filter; on a route it does not run. It is the
-	// only phase on tcp and tls listeners. It runs after the PROXY header and before the TLS handshake, with QUIC
-	// after that. An error or a panic resets the connection; an Error gives the reason for the log. It runs on the loop,
-	// also in a Blocking filter. A reload does not repeat it for open connections.
+	// Connect accepts or rejects each new connection to a listener that has the filter. It does not run on a route, and
+	// it is the only phase that runs on tcp and tls listeners. It runs after the PROXY header and before the TLS
+	// handshake (with QUIC, after the handshake). An error or a panic resets the connection; return an Error to choose
+	// the reason in the log. Connect runs on the loop, even in a Blocking filter. A reload does not repeat it for open
+	// connections.
 	Connect func(*Conn) error
 
-	// Certificate is tls.Config.GetCertificate for a listener that has the filter, which then needs no certificate
-	// files. It runs for each full handshake, off the loop, and may block until the context of its argument ends with
-	// the handshake. While 1024 calls of a worker do so, only clients with few of them get more. If it
+	// Certificate acts as tls.Config.GetCertificate for a listener that has the filter, which then needs no certificate
+	// files. It runs off the loop for each full handshake, and may block until its argument's context ends with the
+	// handshake. Once 1024 calls are in progress in a worker, only clients that have few of them may start more. If it
 	// returns nil and no error, the listener's own certificates apply. An error or a panic fails the handshake.
 	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 
-	// MaxBody is the longest body of a request, in bytes; 0: no limit. A longer Content-Length gets a 413 before
-	// ReadBody and Request. A body of unknown length gets it at the first byte too many, and a backend never receives
-	// its end. Neither MaxBody nor ReadBody applies to tunnels, or to gRPC calls to pools with the protocol grpc,
-	// which may be endless.
+	// MaxBody limits the request body, in bytes; 0 means no limit. A larger Content-Length gets a 413 before ReadBody
+	// and Request. A body of unknown length gets the 413 as soon as it exceeds the limit, and the backend never
+	// receives its end. Neither MaxBody nor ReadBody applies to tunnels, or to gRPC calls to pools with protocol grpc,
+	// because these may be endless.
 	MaxBody int64
 
-	// ReadBody delays the filter's Request phase until this many bytes of the body, or its end, were received; see
-	// Session.Body. No backend is selected meanwhile, so the proxy itself responds to Expect: 100-continue. The bytes
-	// count in the client's share of limits.memory (503), a slow client gets a 408, and retries can send them again.
-	// A filter with a Request phase also waits for a gRPC stream to an http2 pool; one that only buffers does not.
+	// ReadBody delays the filter's Request phase until this many bytes of the body, or the whole body, have arrived;
+	// see Session.Body. No backend is selected in the meantime, so the proxy itself answers Expect: 100-continue.
+	// Retries can resend the buffered bytes. A client gets a 503 if the bytes exceed its share of limits.memory, and a
+	// 408 if it sends too slowly.
+	//
+	// For a gRPC stream to an http2 pool, the proxy waits only if the filter has a Request phase, not if it merely
+	// buffers.
 	ReadBody int64
 
-	// Request runs once, after the head was received. A response ends the request here, and
-	// no backend gets it.
+	// Request runs once, after the request head has arrived. If it returns a response, the client gets that, and the
+	// request reaches no backend.
 	Request func(*Session) (*Response, error)
 
-	// RequestBody receives the body in pieces and returns what the backend gets instead.
-	// The bool marks the last piece, which may be empty. The argument is valid during the
-	// call only; the result must stay unchanged until the next one.
+	// RequestBody receives the body in chunks, and returns the bytes that the backend gets instead of each. The bool
+	// marks the last chunk, which may be empty. The argument is valid only during the call; the result must stay
+	// unchanged until the next call.
 	RequestBody func(*Session, []byte, bool) ([]byte, error)
 
 	// Pick selects the backend of an attempt: one of Session.Backends, or any other address, such as
@@ -135,8 +147,8 @@ type Filter struct {
 	// filter or the pool's balancer selects the backend. A handler and a folder count as the last filter of their route, so
 	// a Pick on a listener must return nil for their requests.
 	//
-	// No other backend ever replaces the choice. If it was drained or removed a moment ago, Pick runs once more. If the
-	// proxy cannot follow that choice either, the client gets a 503.
+	// The proxy never substitutes another backend for the one that Pick returns. If that backend has just been drained
+	// or removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.
 	Pick func(*Session) (*Backend, error)
 
 	// Upstream edits the head that the backend of an attempt gets. Hop-by-hop fields are
@@ -146,62 +158,67 @@ type Filter struct {
 	// Retry runs after a failed attempt if a retry is possible, and can prevent it.
 	Retry func(*Session, error) bool
 
-	// RetryStatus gets each response of a backend with a status from 400 on, unless retry.status repeats the request
-	// already. If it returns true, the proxy discards the response and makes another attempt, at another backend if
-	// there is one. It does so for any method: the filter vouches that the backend has not executed the request. The
-	// client still gets the response if retry.attempts or retry.budget is used up, or if the body is longer than both
-	// 64 KiB and ReadBody. It runs on the loop, also in a Blocking filter, and must not keep the response.
+	// RetryStatus sees each backend response with a status of 400 or above, unless retry.status already retries it. If
+	// it returns true, the proxy discards the response and makes another attempt, at another backend if there is one.
+	// This happens for any method: the filter vouches that the backend has not executed the request. The client still
+	// gets the response if retry.attempts or retry.budget is used up, or if the request body is longer than both 64 KiB
+	// and ReadBody. RetryStatus runs on the loop, even in a Blocking filter, and must not keep the response.
 	RetryStatus func(*Session, *Response) bool
 
-	// Response runs once, when the response's head was received or generated, and can edit
-	// it. It also runs for a 101, but no body phase runs for the bytes of the tunnel. An error or
-	// another status closes the backend's connection.
+	// Response runs once, when the response head has been received or generated, and can edit it. It also runs for a
+	// 101, but no body phase sees the tunnel's bytes. Returning an error for a 101, or changing its status, closes the
+	// backend connection.
 	Response func(*Session, *Response) error
 
 	// ResponseBody is like RequestBody, for the response.
 	ResponseBody func(*Session, []byte, bool) ([]byte, error)
 
-	// Fail can supply the response for an error. The first one that is not nil is sent.
+	// Fail can supply the response for an error. The first non-nil response from any filter is sent.
 	Fail func(*Session, error) *Response
 
-	// Log runs once, after the last byte or the error, which is nil for complete responses. If an upgrade moves the
-	// request, it runs in the old worker at that moment, with a nil error, unless Movable allows otherwise.
+	// Log runs once, after the last byte or an error. The error is nil for a complete response. If an upgrade moves the
+	// request to another worker, Log runs in the old worker at that moment with a nil error, unless Movable lets the
+	// new worker's filter continue the request.
 	Log func(*Session, error)
 
-	// Movable reports whether the filter of another worker can continue this request: its further phases need no Local and
-	// nothing else that the Request and body phases have stored. Before the response, that worker repeats the Upstream
-	// phase, which must not block, and discards its result. Without Movable, a request moves only once its client has the
-	// head of the response, unless the filter has no phases but Request and Log. It never moves while a filter reads a
-	// body. Movable runs on the loop, at any time after the head was sent to the backend. See Always.
+	// Movable reports whether, in an upgrade, the same filter in another worker can continue this request. That is the
+	// case if the remaining phases need no Local, nor anything else that the Request and body phases have stored. If
+	// the response has not begun, the new worker repeats the Upstream phase, which must not block, and discards its
+	// result.
+	//
+	// Without Movable, a request moves only after the client has received the response head, unless the filter has only
+	// Request and Log phases. A request never moves while a filter is reading a body. Movable runs on the loop, at any
+	// time after the request head was sent to the backend. See Always.
 	Movable func(*Session) bool
 
 	extras any // a *stock.Extras, or nil
 }
 
-// FilterName returns Name. It makes a Filter an element of the Filters of package config.
+// FilterName returns Name. It lets a Filter be used in the Filters lists of package config.
 func (f Filter) FilterName() string { return f.Name }
 
-// Always is the Movable function of a filter that stores nothing in a request.
+// Always is the Movable function for a filter that keeps no per-request state.
 func Always(*Session) bool { return true }
 
-// Conn is a new connection of a client, for a Connect phase.
+// Conn describes a new client connection to a Connect phase.
 type Conn struct {
-	// Client is the peer, or the source in the PROXY header. It is invalid on a Unix socket. Unlike Session.Client, it
-	// can be a trusted proxy, because no request has named the client yet.
+	// Client is the peer's address, or the source address from the PROXY header. It is invalid on a Unix socket. Unlike
+	// Session.Client, it can be a trusted proxy, because no request header has named the real client yet.
 	Client   netip.AddrPort
 	Local    netip.AddrPort // address to which the client connected
-	Listener string         // name
-	// HasRequests reports that the other phases get the requests of the connection. It is false on tcp and tls listeners,
-	// and for passthrough.
+	Listener string         // the listener's name
+	// HasRequests reports whether the connection carries HTTP requests, which the other phases will see. It is false on
+	// tcp and tls listeners, and for passthrough.
 	HasRequests bool
 }
 
 // Builder builds a filter that a configuration file names, and returns an error if its settings are wrong. A program
 // whose configuration is in Go needs none.
 //
-// It runs for each route or listener that names the filter, and also to validate a configuration. So it must neither
-// start goroutines nor open connections: see Filter.Start and Filter.Run. A reload keeps the filter if its settings, the
-// files that they name, and the match of its route or the name of its listener are the same.
+// It runs for each route or listener that names the filter, and also when a configuration is validated. So it must
+// neither start goroutines nor open connections: use Filter.Start and Filter.Run for that. A reload keeps the existing
+// filter if nothing has changed in its settings, the files that they refer to, and its route's match or its listener's
+// name.
 type Builder func(Settings) (Filter, error)
 
 // Settings is the value under a filter's name in a configuration file.

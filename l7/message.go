@@ -9,10 +9,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// Field is a header field. Name has the spelling of the peer, so compare it without regard to case.
+// Field is a header field. Name is spelled as the peer sent it, so compare it case-insensitively.
 type Field = struct{ Name, Value string }
 
-// Header has the fields of a message in their order. Names are compared without case.
+// Header holds the fields of a message in order. Its methods compare names case-insensitively.
 type Header []Field
 
 // Get returns the value of the first field with this name, or "".
@@ -31,8 +31,8 @@ func (h Header) Lookup(name string) (string, bool) {
 	return "", false
 }
 
-// Values returns the values of all fields with this name, and of those that CGI programs cannot
-// distinguish from it.
+// Values returns the values of all fields with this name. It includes fields that CGI programs cannot distinguish from
+// it, such as x_user for x-user.
 func (h Header) Values(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for i := range h {
@@ -58,7 +58,7 @@ func (h Header) Has(name string) bool {
 	return ok
 }
 
-// Add appends a field. Fields of the same name stay.
+// Add appends a field, and keeps any existing fields with the same name.
 func (h *Header) Add(name, value string) { *h = append(*h, Field{Name: name, Value: value}) }
 
 // Set sets the field with this name, and removes others of the same name. It also removes
@@ -106,35 +106,37 @@ func (v Version) String() string {
 	return "HTTP/?"
 }
 
-// Request is the head of a request. The proxy reuses it and its Header after the Log phases; Header.Clone makes a copy
-// for a goroutine that runs longer. Single strings stay valid, unless the filter sets Borrows.
+// Request is the head of a request. The proxy reuses it and its Header after the Log phases, so use Header.Clone for a
+// goroutine that runs longer. Individual strings stay valid, unless the filter sets Borrows.
 type Request struct {
 	Method  string
-	Scheme  string // http or https, of the connection
-	Host    string // from the Host field or :authority, with the port if the client sent one; Header lacks it
+	Scheme  string // "https" if the connection uses TLS, else "http"
+	Host    string // from the Host field or :authority, with the port if the client sent one; not in Header
 	Target  string // path and query exactly as sent, or "*"
 	Version Version
 	Header  Header // end-to-end fields: without Host, Content-Length and hop-by-hop fields
-	// Length is the length of the body in bytes; -1: it is not known in advance.
+	// Length is the body length in bytes, or -1 if it is not known in advance.
 	Length int64
 	// Upgrade is the protocol to which the client wants to switch, such as "websocket",
 	// or "".
 	Upgrade string
 
-	Client   netip.AddrPort // of the connection, or from its PROXY header
+	Client   netip.AddrPort // the peer's address, or the source address from the PROXY header
 	Local    netip.AddrPort // address to which the client connected
-	Listener string         // name
+	Listener string         // the listener's name
 
 	// ServerName is the host name that the client sent in the TLS handshake (SNI), and
 	// Certificate the subject of its verified certificate. Both are "" if there is none.
 	ServerName  string
 	Certificate string
 
-	// HasCertificate reports that the client has presented a certificate, whose subject may be empty.
+	// HasCertificate reports whether the client presented a certificate. Certificate cannot tell, because a subject may
+	// be empty.
 	HasCertificate bool
-	// Chain has that certificate, and then its issuers up to a CA of the listener. Filters must not change it.
+	// Chain holds the client's certificate, followed by its issuers up to one of the listener's CAs. Filters must not
+	// change it.
 	Chain []*x509.Certificate
-	// TLSVersion is that of the connection, such as tls.VersionTLS13; 0: it has no TLS.
+	// TLSVersion is the connection's TLS version, such as tls.VersionTLS13, or 0 without TLS.
 	TLSVersion uint16
 }
 
@@ -159,17 +161,17 @@ func (r *Request) Query() string {
 	return query
 }
 
-// Response is the head of a response. A filter that responds itself also sets the body.
-// The memory of a backend's response is reused as that of a Request.
+// Response is the head of a response. A filter that responds itself also sets the body. Like a Request, a backend's
+// response is reused after the Log phases.
 type Response struct {
 	Status  int     // in a response that a filter returns, 0 means 200
-	Version Version // of a backend's response
+	Version Version // set only in a backend's response
 	Header  Header  // end-to-end fields, as in Request
-	// Length is the length of a backend's body in bytes; -1: it is not known in advance.
+	// Length is the length of a backend's body in bytes, or -1 if it is not known in advance.
 	Length int64
 	// Body is the complete body of a generated response.
 	Body []byte
-	// Trailer has the trailers of a generated response.
+	// Trailer holds the trailers of a generated response.
 	Trailer Header
 	// Upgrade is the protocol to which a 101 switches, or the one that a 426 requires.
 	Upgrade string

@@ -22,9 +22,9 @@ func Normal(target string) string {
 	return normal + target[len(path):]
 }
 
-// CanonicalPath returns the path of a target as routes compare it: normalized as by
-// Normal, and without the escapes of all visible characters except "%", "/" and "?". Most
-// paths are canonical already and need no allocation.
+// CanonicalPath returns a target's path in the form in which routes compare it. The path is normalized as by Normal,
+// and all visible characters except "%", "/" and "?" are unescaped. Most paths are already canonical and need no
+// allocation.
 func CanonicalPath(target string) string {
 	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
@@ -33,9 +33,9 @@ func CanonicalPath(target string) string {
 	return urlpath.WithoutDotSegments(urlpath.WithoutEmptySegments(urlpath.DecodeEscapes(path, urlpath.Visible)))
 }
 
-// Resolve returns a target whose path leads all backends to the same folder. A path with dot
-// segments or a leading "//" is normalized as by Normal, and others are unchanged. ok is false if
-// only some backends find a dot segment or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
+// Resolve returns a target whose path all backends resolve to the same folder. A path with dot segments or a leading
+// "//" is normalized as by Normal, and others are unchanged. ok is false if only some backends would find a dot segment
+// or a host in the path, as in "/a/..%2Fb" and `/\a/b`.
 func Resolve(target string) (resolved string, ok bool) {
 	path, unambiguous := urlpath.OfTarget(target)
 	if unambiguous || !strings.HasPrefix(path, "/") {
@@ -51,15 +51,15 @@ func Resolve(target string) (resolved string, ok bool) {
 	return target, true
 }
 
-// IsResolved reports whether a path begins with a slash, and no backend finds a dot segment, a host or a fragment in it.
-// If a filter changes the path of a request to any other, the client gets a 400.
+// IsResolved reports whether a path begins with a slash, and no backend would find a dot segment, a host or a fragment
+// in it. If a filter sets a path for which this is false, the client gets a 400.
 func IsResolved(path string) bool {
 	resolved, ok := Resolve(path)
 	return ok && resolved == path && strings.HasPrefix(path, "/") && !strings.Contains(path, "#")
 }
 
-// Readings returns the canonical path of a target, and then the other canonical paths that some
-// backends read in it, such as /a/b for /a;x/b and /a%2Fb. It fails if they exceed 16 KiB.
+// Readings returns a target's canonical path, followed by the other canonical paths as which some backends interpret
+// it. For example, some read /a;x/b and /a%2Fb as /a/b. It returns an error if the paths total more than 16 KiB.
 func Readings(target string) ([]string, error) {
 	paths := []string{CanonicalPath(target)}
 	path, unambiguous := urlpath.OfTarget(target)

@@ -1,6 +1,6 @@
 package l7
 
-// Route is a route of the configuration. For a request that matches none, the filters of its listener get one without a name.
+// Route is a configured route. If a request matches no route, the listener's filters see a Route with an empty name.
 type Route struct {
 	Name string // as in logs: the configured name, or else "route:LINE" or "route:FILE:LINE"
 }
@@ -8,7 +8,7 @@ type Route struct {
 // Pool is a pool of the configuration. Filters must not change it.
 type Pool struct {
 	Name     string
-	Backends []*Backend // all of them, also those that are down; Session.Backends has the usable ones
+	Backends []*Backend // all backends, including those that are down; Session.Backends returns the usable ones
 }
 
 // Backend is a server to which the proxy sends requests. Filters must not change one that they got from the proxy, but a
@@ -16,15 +16,15 @@ type Pool struct {
 //
 //	return &l7.Backend{Address: "10.0.3.7:443", ServerName: "shop.internal"}, nil
 //
-// Such a backend has the protocol, TLS settings and connection limits of the route's pool, or the defaults if the route
-// has none. Its connections are reused. It has no health check, and no metrics besides those of its route and pool.
-// A worker remembers up to 32768 such backends, and forgets unused ones first. If the pool lists the address, a drain
-// of that backend applies.
+// Such a backend uses the protocol, TLS settings and connection limits of the route's pool, or the defaults if the
+// route has no pool. Its connections are reused. It has no health check, and appears only in the metrics of its route
+// and pool. A worker remembers up to 32768 such backends, and forgets unused ones first. If the pool lists the same
+// address, draining that backend affects this one too.
 //
 // In an upgrade, requests and WebSockets to an unlisted backend stay in the old worker, which ends them after drain.linger.
 type Backend struct {
-	// Address is IP:PORT, NAME:PORT or unix:PATH. The worker resolves a name off the loop, and keeps the result for 10 s.
-	// The proxy connects to any address, so never take one from a client without a check.
+	// Address is IP:PORT, NAME:PORT or unix:PATH. The worker resolves a name off the loop, and caches the result for 10
+	// s. The proxy connects to any address that it is given, so never take one from a client without checking it.
 	Address string
 	// ServerName turns TLS on, and is the name that the backend's certificate must have. If it is empty, the pool's
 	// settings decide.

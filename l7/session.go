@@ -17,19 +17,18 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
-// Session is the state of one request for its filters. Only the current phase may use it.
-// The Session, its Request, its Response and their Header slices are reused after the Log phases. Their strings stay
-// valid, as in any Go program, unless the filter sets Borrows.
+// Session is the state of one request, as its filters see it. Only the running phase may use it. The Session, its
+// Request, its Response and their Header slices are reused after the Log phases. Their strings stay valid, as in any Go
+// program, unless the filter sets Borrows.
 type Session struct {
 	Request  *Request  // from the client
 	Response *Response // nil until the response's head was received or generated
 	Route    *Route
 	Pool     *Pool    // nil until the end of the Request phases, unless a filter selects one
-	Backend  *Backend // of the current attempt; nil before it is selected
+	Backend  *Backend // the current attempt's backend; nil until it is selected
 	Attempt  int      // number of the current attempt, from 1
 	Start    time.Time
-	// Trailer has the trailers of the response. The last ResponseBody phase can change
-	// them.
+	// Trailer holds the response trailers. The ResponseBody call for the last chunk can change them.
 	Trailer Header
 
 	locals  []localEntry `recycle:"keep"` // reset zeroes the values
@@ -59,8 +58,8 @@ type sessionProxy interface {
 	KeepPrivate()
 }
 
-// Context returns the context of a phase of a Blocking filter. It ends when the client
-// closes the connection, and after timeout.request. In other phases it never ends.
+// Context returns the context for a phase of a Blocking filter. It ends when the client closes the connection, or after
+// timeout.request. In a filter that is not Blocking, it never ends.
 func (s *Session) Context() context.Context {
 	if s.proxy == nil {
 		return context.Background()
@@ -75,8 +74,8 @@ func (s *Session) Client() netip.Addr {
 	return s.trusted.Client(s.Request.Client.Addr(), s.Request.Header)
 }
 
-// ClientNetwork returns the address under which a limit counts Client. For IPv6 it is the first address of the client's
-// network, whose size protect.ipv6_prefix sets.
+// ClientNetwork returns the address under which limits count the client. For IPv4, this is Client. For IPv6, it is the
+// first address of the client's network, whose size is set by protect.ipv6_prefix.
 func (s *Session) ClientNetwork() netip.Addr {
 	client := s.Client()
 	if s.proxy == nil || client.Is4() {
@@ -85,8 +84,8 @@ func (s *Session) ClientNetwork() netip.Addr {
 	return s.proxy.ClientNetwork(client)
 }
 
-// Scheme returns the scheme that the client used, http or https. Behind a trusted proxy
-// it is that of X-Forwarded-Proto.
+// Scheme returns the scheme that the client used, http or https. Behind a trusted proxy, it comes from
+// X-Forwarded-Proto.
 func (s *Session) Scheme() string {
 	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() &&
 		(httpfield.EqualFold(proto, "https") || httpfield.EqualFold(proto, "http")) {
@@ -130,37 +129,38 @@ func (s *Session) PoolNamed(name string) *Pool {
 	return s.proxy.PoolNamed(name)
 }
 
-// SetTimeout replaces timeout.request for this request: how long each attempt waits for the head of the response, before
-// the client gets a 504. timeout.total still applies. Call it in a Request, Pick or Upstream phase, and after `cache` if
-// the route has one. It ignores a d that is not positive.
+// SetTimeout overrides timeout.request for this request. That is how long each attempt waits for the response head
+// before the client gets a 504. timeout.total still applies. Call it in a Request, Pick or Upstream phase; if the route
+// has `cache`, the filter must come after it. It does nothing if d is not positive.
 func (s *Session) SetTimeout(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.SetTimeout(d)
 	}
 }
 
-// Delay makes the request wait after this Request phase, without a goroutine. The wait ends early if the client leaves.
-// While 1024 requests of a worker wait, only clients with few of them get more, up to 2048. Other requests get a 429, as
-// do those whose deadline would pass. It ignores a d that is not positive.
+// Delay makes the request wait for d after this Request phase, without using a goroutine. The wait ends early if the
+// client leaves. Once 1024 requests are waiting in a worker, only clients that have few of them may add more, up to
+// 2048 in total. Other requests get a 429, as do those that would wait past their deadline. It does nothing if d is not
+// positive.
 func (s *Session) Delay(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.Delay(d)
 	}
 }
 
-// SetHashKey replaces the key of a pool that balances by a hash, so that requests with equal keys get the same backend.
-// Other pools ignore it. Call it in a Request or Pick phase, and after `cache` if the route has one. It ignores an empty
-// key, and does not keep the string.
+// SetHashKey overrides the key for a pool that balances by hash, so that requests with equal keys get the same backend.
+// Other pools ignore it. Call it in a Request or Pick phase; if the route has `cache`, the filter must come after it.
+// It ignores an empty key, and does not retain the string.
 func (s *Session) SetHashKey(key string) {
 	if s.proxy != nil && key != "" {
 		s.proxy.SetHashKey(key)
 	}
 }
 
-// Backends returns the usable backends of a pool, each with the number of this worker's requests and connections that
-// it serves now. These are the backends of the balancer, which omits those that are down, ejected or drained, and backups
-// while it needs none. Backends also omits those that this request has tried, and those to which a connection has just
-// failed. If none is left, a Pick phase should return nil. Use the result during the phase.
+// Backends yields the usable backends of a pool, each with the number of requests and connections that this worker has
+// in progress there. Like the balancer, it omits backends that are down, ejected or drained, and backups that are not
+// needed. It also omits those that this request has already tried, and those to which a connection has just failed. If
+// none is left, a Pick phase should return nil. The result is valid only during the phase.
 func (s *Session) Backends(pool *Pool) iter.Seq2[*Backend, int] {
 	return func(yield func(*Backend, int) bool) {
 		if s.proxy != nil {
@@ -170,36 +170,38 @@ func (s *Session) Backends(pool *Pool) iter.Seq2[*Backend, int] {
 }
 
 // Count counts an event in the metric lbd_filter_events_total. Each pair of names creates a time series, so prefer
-// constant ones. The proxy keeps 128 bytes of each name, and counts pairs beyond 4096 as event_dropped.
+// constant names. The proxy keeps the first 128 bytes of each name. After 4096 distinct pairs, it counts new ones as
+// event_dropped.
 func (s *Session) Count(filter, event string) {
 	if s.proxy != nil {
 		s.proxy.Count(filter, event)
 	}
 }
 
-// Observe adds a value to the histogram lbd_filter_values with the label name. The buckets end at 0, and at 1 and 3 times
-// each power of ten from 0.0001 to 1e9. A name has up to 64 lower-case letters, digits and underscores, and all filters
-// together have 64 names. The proxy drops other names, and values that are not within ±1e15, and counts that in
-// lbd_filter_events_total.
+// Observe adds a value to the histogram lbd_filter_values, labelled with name. The bucket bounds are 0, and 1 and 3
+// times each power of ten from 0.0001 to 1e9. A name consists of up to 64 lower-case letters, digits and underscores,
+// and all filters together can use 64 names. The proxy drops observations with other names or with values beyond ±1e15,
+// and counts them in lbd_filter_events_total.
 func (s *Session) Observe(name string, v float64) {
 	if s.proxy != nil && !s.proxy.Observe(name, v) {
 		s.Count("lbd", "value_dropped")
 	}
 }
 
-// LogField sets a member of "fields" in the request's line of the JSON access log; an empty text omits it. The proxy
-// copies the first 1 KiB of the text. A request has up to 16 names, as in Observe, and log.fields takes precedence. A
-// filter after `cache` logs nothing for a response that the cache fetches.
+// LogField sets a member of "fields" in the request's line in the JSON access log; an empty text omits it. The proxy
+// copies the first 1 KiB of the text. A request can have up to 16 fields, whose names follow the rules of Observe. A
+// field of the same name in log.fields takes precedence. In a filter after `cache`, LogField has no effect while the
+// cache fetches a response.
 func (s *Session) LogField(name, text string) {
 	if s.proxy != nil && !s.proxy.LogField(name, text) {
 		s.Count("lbd", "log_field_dropped")
 	}
 }
 
-// Body returns the first bytes of the request's body as the client sent them, at most the filter's ReadBody, and whether
-// these are the whole body. Call it in the Request phase. The bytes are valid until that returns, and must not be
-// changed: the backend still gets them. A filter that protects a backend must handle an incomplete body, by MaxBody or
-// by an error.
+// Body returns the beginning of the request body as the client sent it, up to the filter's ReadBody bytes, and whether
+// that is the whole body. Call it in the Request phase. The bytes are valid until the phase returns, and must not be
+// changed, because the backend still gets them. A filter that protects a backend must handle an incomplete body, by
+// setting MaxBody or returning an error.
 func (s *Session) Body() (body []byte, complete bool) {
 	if s.proxy == nil {
 		return nil, s.Request.Length == 0
@@ -207,9 +209,9 @@ func (s *Session) Body() (body []byte, complete bool) {
 	return s.proxy.Body()
 }
 
-// SkipBody excludes the filter from the body of this message. After a call in the Request
-// phase its RequestBody does not run, and after one in the Response phase its
-// ResponseBody. A body that no filter reads keeps its Content-Length.
+// SkipBody tells the proxy that the filter does not need the current message's body. Called in the Request phase, it
+// skips the filter's RequestBody; called in the Response phase, it skips ResponseBody. A body that no filter reads
+// keeps its Content-Length.
 func (s *Session) SkipBody() {
 	if s.proxy != nil {
 		s.proxy.SkipBody()
@@ -231,8 +233,8 @@ type localEntry struct {
 	value interface{ Reset() }
 }
 
-// Local stores a value of a filter in each request. The zero value is ready for use.
-// Declare it where the filter is built, so that all phases share it.
+// Local stores one value per request for a filter. The zero value is ready for use. Declare it where the filter is
+// built, so that all phases share it.
 type Local[T any] struct{ _ byte } // not empty, because the address must be unique
 
 type localValue[T any] struct{ v T }
@@ -252,8 +254,8 @@ func (l *Local[T]) Of(s *Session) *T {
 	return &value.v
 }
 
-// reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless
-// there are many, from several routes.
+// reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless too
+// many have accumulated from different routes.
 func (s *Session) reset() {
 	const keep = 16
 	locals, stock := s.locals, s.stock

@@ -8,18 +8,20 @@
 //		...
 //	}
 //
-// The configuration and its files pass the same checks as in the daemon, and the Start of each filter must succeed. The
-// proxy overwrites the memory of each request at its end. So a test fails if a filter with Borrows keeps a string without a copy.
+// The configuration and its files pass the same checks as in the daemon, and each filter's Start must succeed. The
+// proxy overwrites each request's memory when the request ends, which exposes a filter with Borrows that keeps a string
+// without copying it.
 //
 // # Differences from the daemon
 //
-// There is no supervisor. A configuration that needs one ends the test: health checks, discovery, host names of backends,
-// ACME, bans, promote, L4 services, HTTP/3, clusters and included files. The settings of the node, its workers, its logs and
-// its admin API have no effect, no traces are sent, and ${NAME} is plain text.
+// There is no supervisor, so the test fails if the configuration uses a feature that needs one: health checks,
+// discovery, backends with host names, ACME, bans, promote, L4 services, HTTP/3, clusters or included files. Settings
+// for the node, its workers, its logs and its admin API have no effect. No traces are sent, and ${NAME} is not
+// expanded.
 //
-// Filters run in the process of the test, on one event loop, and nothing of a daemon.Program applies. So a test must call
-// Program.Start itself. It does not find a path that is missing in Program.Read, Write or Exec, or a variable that
-// several workers would not share. To test these, run the program.
+// Filters run in the test's process, on one event loop, and nothing in a daemon.Program applies. So a test must call
+// Program.Start itself. A test cannot detect a path that is missing from Program.Read, Write or Exec, or a variable
+// that several workers would not share. To test these, run the program.
 //
 // This package is stable. Like the daemon, it needs Linux.
 package l7test
@@ -43,7 +45,7 @@ import (
 // Proxy is a proxy that serves until the test ends.
 type Proxy struct {
 	Addr string // address of the first listener; in a config.Config, the first by name
-	URL  string // http:// or https://, and Addr
+	URL  string // Addr with http:// or https:// in front
 
 	t       testing.TB
 	filters map[string]stock.Builder
@@ -51,9 +53,9 @@ type Proxy struct {
 	running *proxytest.Proxy
 }
 
-// StartConfig runs a proxy with the configuration of a program, and reads the files that it names. A configuration without
-// listeners gets one with the name web. The proxy binds free loopback ports instead of the configured addresses. Errors
-// end the test.
+// StartConfig runs a proxy with a program's configuration, and reads the files that it refers to. A configuration
+// without listeners gets one named web. The proxy binds free loopback ports instead of the configured addresses. Any
+// error fails the test.
 func StartConfig(t testing.TB, c *config.Config) *Proxy {
 	t.Helper()
 	if c.Listeners == nil {
@@ -71,13 +73,14 @@ func StartConfig(t testing.TB, c *config.Config) *Proxy {
 	return p
 }
 
-// Start is StartConfig for the text of a configuration file, which can name the stock filters and these ones.
+// Start is like StartConfig, but takes the text of a configuration file. The text can name the stock filters and those
+// in filters.
 func Start(t testing.TB, filters map[string]l7.Builder, text string) *Proxy {
 	t.Helper()
 	return StartWithFiles(t, filters, nil, text)
 }
 
-// StartWithFiles is Start with contents that take the place of files on the disk.
+// StartWithFiles is like Start, but looks up file names in files before it reads them from disk.
 func StartWithFiles(t testing.TB, filters map[string]l7.Builder, files map[string][]byte, text string) *Proxy {
 	t.Helper()
 	p := &Proxy{t: t, filters: filter.With(filters), read: func(name string) ([]byte, error) {
@@ -90,7 +93,7 @@ func StartWithFiles(t testing.TB, filters map[string]l7.Builder, files map[strin
 	return p
 }
 
-// Configure replaces the configuration by a text, as a reload does. The listeners must have the same names.
+// Configure replaces the configuration with text, as a reload does. The listeners must keep their names.
 func (p *Proxy) Configure(text string) {
 	p.t.Helper()
 	if err := p.configure(text); err != nil {

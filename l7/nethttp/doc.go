@@ -7,9 +7,9 @@
 //		nethttp.Handler(mux),
 //	}
 //
-// The code runs on goroutines of a worker process. It may block, and it is confined like any filter: see package l7.
-// Both cost more than a filter with phases, so prefer one of those for a small change to a busy route. Panics and
-// misuse are logged by slog.Default.
+// The code runs on goroutines in a worker process. It may block, and it is confined like any filter: see package l7.
+// Both adapters cost more than a native l7.Filter, so prefer one of those for a small change on a busy route. Panics
+// and misuse are logged with slog.Default.
 //
 // This package is stable.
 package nethttp

@@ -23,15 +23,16 @@ import (
 // aborts a response that has begun.
 //
 // h gets the request as a backend would, with the changes of all filters and with X-Forwarded-For. Host, Proto and TLS
-// are those of the client. RemoteAddr is l7.Session.Client, with port 0 if a trusted proxy has named the address. The
-// context has the values that each [Middleware] of the request has added. After `cache`, a request that the cache
-// makes has neither these values nor TLS, because its response may serve many clients.
+// describe the client's request. RemoteAddr is l7.Session.Client, with port 0 if the address came from a trusted
+// proxy's header. The context carries the values that each [Middleware] has added. If the route has `cache`, requests
+// made by the cache have neither these values nor TLS, because their responses may serve many clients.
 //
-// ParseMultipartForm keeps large uploads in os.TempDir, so a program that uses it needs that in daemon.Program.Write.
+// ParseMultipartForm keeps large uploads in os.TempDir, so a program that uses it must list that directory in
+// daemon.Program.Write.
 //
-// The proxy reaches the server by Unix sockets that reject other processes. Each request in progress costs two file
-// descriptors. All handlers of a worker together serve up to 65536 requests at once, and further ones get a 503. A
-// reload does not disturb requests. In an upgrade they stay in the old worker, and must end before its drain does.
+// The proxy reaches the server over Unix sockets that reject other processes. Each request in progress costs two file
+// descriptors. All handlers in a worker together serve up to 65536 requests at once, and further ones get a 503. A
+// reload does not disturb requests. In an upgrade they stay in the old worker, and must finish before its drain ends.
 func Handler(h http.Handler) l7.Filter {
 	if h == nil {
 		panic("nethttp: nil handler")
@@ -43,7 +44,7 @@ func Handler(h http.Handler) l7.Filter {
 	}
 }
 
-// handler has the phases of a Handler. They all run on the loop.
+// handler implements the phases of a Handler. They all run on the loop.
 type handler struct {
 	target http.Handler
 	calls  l7.Local[*handlerCall] // nil if another filter has responded, or has picked the backend
@@ -56,16 +57,16 @@ type handlerCall struct {
 	route    string
 	cancel   context.CancelFunc
 	socket   *socket
-	ticket   string // of the current attempt; "": its head was not sent
+	ticket   string // the current attempt's key in tickets; "" until its head is sent
 	panicked atomic.Pointer[l7.Error]
 }
 
-// ticketField carries a random key of tickets to the server. Nothing else about the client travels in a field, so
-// there is nothing that a client could forge.
+// ticketField is the header that carries a ticket to the server: a random key into tickets. All other facts about the
+// client are looked up with that key, so there is no header that a client could forge.
 const ticketField = "Lbd-Handler-Ticket"
 
-// tickets has the handlerCalls that the server has not received yet. Whoever removes an entry decides whether the
-// handler runs.
+// tickets maps tickets to the handlerCalls that the server has not received yet. The server and the proxy race to
+// remove an entry, and the handler runs only if the server wins.
 var tickets sync.Map
 
 func (f *handler) pick(s *l7.Session) (*l7.Backend, error) {
@@ -106,7 +107,7 @@ func (f *handler) retry(s *l7.Session, _ error) bool {
 	return unused
 }
 
-// response replaces the 502 for the connection that a panic has closed.
+// response turns the 502 that results from a handler's panic, which closes the connection, into the panic's own error.
 func (f *handler) response(s *l7.Session, res *l7.Response) error {
 	if !s.FromBackend() && res.Status != http.StatusBadGateway {
 		return nil // the proxy has ended the request, which may have caused the panic
@@ -167,22 +168,23 @@ func (c *handlerCall) serve(w http.ResponseWriter, r *http.Request) {
 		c.target.ServeHTTP(w, r)
 		return
 	}
-	_ = http.NewResponseController(w).EnableFullDuplex() // the writers of net/http support it
+	_ = http.NewResponseController(w).EnableFullDuplex() // net/http's own writers always support it
 	duplex := &duplexWriter{ResponseWriter: w, body: watchedBody{ReadCloser: r.Body}}
 	r.Body = &duplex.body
 	c.target.ServeHTTP(duplex, r)
 	duplex.beforeHead()
 }
 
-// removeUploads removes the temporary files of a form. net/http does so only for the request that it has made itself.
+// removeUploads removes the temporary files of a multipart form. net/http does so only for the original request, not
+// for copies.
 func removeUploads(r *http.Request) {
 	if r.MultipartForm != nil {
 		_ = r.MultipartForm.RemoveAll() // the handler may have moved them
 	}
 }
 
-// duplexWriter ends the connection after a response that begins before the request has ended. In full duplex, net/http
-// may close such a connection without notice, and the proxy would send it the request of another client.
+// duplexWriter adds Connection: close to a response that begins before the request body has been read. In full duplex,
+// net/http may close such a connection without notice, while the proxy would reuse it for another client's request.
 type duplexWriter struct {
 	http.ResponseWriter
 	body  watchedBody

@@ -17,9 +17,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Middleware returns a filter that runs a middleware of net/http. It calls wrap once. The handler that wrap gets, next,
-// stands for the later filters and the backend or [Handler]: it writes their response, or the proxy's error, and returns
-// when that has ended. If the client leaves first, next writes the status 499, and the request's context ends.
+// Middleware returns a filter that runs a net/http middleware. It calls wrap once. The handler that wrap receives,
+// called next below, stands for the later filters and the backend or [Handler]. It writes their response, or the
+// proxy's error, and returns when the response has ended. If the client leaves first, next writes the status 499, and
+// the request's context ends.
 //
 // A middleware can:
 //
@@ -34,16 +35,19 @@ import (
 //     Content-Length unless the middleware changes that or Content-Encoding. It sees no request trailers, no interim
 //     responses and no bytes of an upgraded connection; these pass it unchanged.
 //
-// It cannot hold the status back until it has seen the body, as http.TimeoutHandler and most libraries for gzip do; use
-// the route's timeout and the filter compress. Nor can it call next twice, return before next does, write after next
-// without having wrapped the writer, or hijack. Each of these is logged with its fix, and the client gets a 500, or an
-// aborted response if one is in progress. Around a handler, as in Handler(wrap(h)), a middleware has no such limits.
+// A middleware cannot hold the status back until it has seen the body, as http.TimeoutHandler and most gzip libraries
+// do; use the route's timeout and the compress filter instead. Nor can it call next twice, return before next does,
+// write after next without having wrapped the writer, or hijack the connection. Each of these is logged with its fix,
+// and the client gets a 500, or an aborted response if one is in progress. A middleware that wraps a handler directly,
+// as in Handler(wrap(h)), has no such limits.
 //
-// The proxy cannot know what a middleware checks, so the filter has Authorizes and Authenticates: it must stand before
-// `cache`, which then shares only responses that are marked as public. Clear both fields for one that admits everybody,
-// such as a tracer. If it names the user in a header field, add that to Identity, so that no client can send it.
+// The proxy cannot know what a middleware checks, so the filter sets Authorizes and Authenticates. It must therefore
+// come before `cache`, which then shares only responses that are marked as public. Clear both fields for a middleware
+// that admits everybody, such as a tracer. If it passes the user's name in a header, add that header to Identity, so
+// that no client can forge it.
 //
-// Each request costs a goroutine until it ends. Up to 65536 of a worker can block in one middleware; see MaxBlocking.
+// Each request costs a goroutine until it ends. In each worker, up to 65536 requests can block in one middleware; see
+// MaxBlocking.
 func Middleware(wrap func(http.Handler) http.Handler) l7.Filter {
 	m := new(middleware)
 	m.handler = wrap(http.HandlerFunc(m.next))
@@ -53,9 +57,9 @@ func Middleware(wrap func(http.Handler) http.Handler) l7.Filter {
 	}
 }
 
-// middleware has the phases of a Middleware. The Request phase starts the middleware on a goroutine, and waits until it
-// returns or calls next. That call only hands over its arguments and sleeps. The later phases read the body and write
-// the response in its place, and the last one lets it return.
+// middleware implements the phases of a Middleware. The Request phase starts the middleware on a goroutine, and waits
+// until it returns or calls next. next only hands its arguments to the phases and then sleeps. The later phases read
+// the body and write the response on its behalf, and the last one lets next return.
 type middleware struct {
 	handler http.Handler
 	calls   l7.Local[*call]
@@ -65,7 +69,7 @@ type middleware struct {
 type call struct {
 	route  string
 	cancel context.CancelFunc
-	writer writer // the one that the middleware gets
+	writer writer // the ResponseWriter that the middleware gets
 	upload upload
 
 	calledNext  atomic.Bool
@@ -78,14 +82,14 @@ type call struct {
 	failure     error
 
 	// Only the phases use the fields below.
-	target    string   // the URL that the middleware got, in the spelling of package url
+	target    string   // the URL that the middleware got, as package url formats it
 	next      nextCall // zero until the request has passed the middleware
 	responded bool     // next has written a status
 	flushes   bool     // the response may be a stream
 	download  outflow
 }
 
-// nextCall has the arguments of next.
+// nextCall holds the arguments that the middleware passed to next.
 type nextCall struct {
 	w http.ResponseWriter
 	r *http.Request
@@ -149,7 +153,7 @@ func (c *call) run(h http.Handler, r *http.Request) {
 		_ = c.fail(errLeftNext)
 		return
 	}
-	c.writer.WriteHeader(http.StatusOK) // unless it has written a status
+	c.writer.WriteHeader(http.StatusOK) // has no effect if the middleware has written a status
 }
 
 func (c *call) recoverPanic() {
@@ -197,7 +201,7 @@ func (c *call) awaitDecision(s *l7.Session) (*l7.Response, error) {
 	}
 }
 
-// passOn gives the proxy's request the changes of the middleware.
+// passOn copies the middleware's changes into the proxy's request.
 func (c *call) passOn(s *l7.Session) error {
 	req, r := s.Request, c.next.r
 	if status, _ := c.writer.head(); status != 0 {
@@ -242,7 +246,7 @@ func (m *middleware) log(s *l7.Session, err error) {
 		c.responded = true
 		c.next.w.WriteHeader(cmp.Or(s.Result().Status, 499))
 	}
-	if err == nil { // its context must last until it returns
+	if err == nil { // the middleware's context must last until it returns
 		_ = c.finish(s) // a failure is logged, and the response has ended
 	}
 }

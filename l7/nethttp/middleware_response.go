@@ -13,15 +13,16 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// response writes the head to the writer that next got, and sends what arrives at the middleware's own writer.
+// response writes the response head to the writer that next received. The client then gets whatever head comes out of
+// the middleware's wrappers at the original writer.
 func (m *middleware) response(s *l7.Session, res *l7.Response) error {
 	c := *m.calls.Of(s)
-	if c == nil || c.next.w == nil || c.responded { // the proxy has failed the request before, or after its response
+	if c == nil || c.next.w == nil || c.responded { // the request failed before it passed the middleware, or after the response began
 		s.SkipBody()
 		return nil
 	}
 	if status, _ := c.writer.head(); status != 0 || c.err() != nil {
-		return c.fail(errWroteEarly) // or the earlier failure
+		return c.fail(errWroteEarly) // returns the earlier failure, if there is one
 	}
 	length := res.Length
 	if !s.FromBackend() {
@@ -43,7 +44,7 @@ func (m *middleware) response(s *l7.Session, res *l7.Response) error {
 		s.SkipBody()
 	case isEmpty && !forbidsBody:
 		s.SkipBody()
-		if changed("Content-Encoding") { // what a compressor makes of no bytes is not needed
+		if changed("Content-Encoding") { // an empty body needs no compression, so undo it
 			header["Content-Encoding"] = sent["Content-Encoding"]
 		} else if len(c.writer.take()) > 0 {
 			return c.fail(errAddsBody)
@@ -84,7 +85,7 @@ func (c *call) writeHead(res *l7.Response, length int64) http.Header {
 	return sent
 }
 
-// awaitHead returns the head that the middleware has made of the response. The proxy reads no body until it has that.
+// awaitHead returns the response head as the middleware has changed it. The proxy reads no body until then.
 func (c *call) awaitHead(s *l7.Session, isEmpty bool) (int, http.Header, error) {
 	if isEmpty {
 		if err := c.finish(s); err != nil {
@@ -134,14 +135,14 @@ func (m *middleware) responseBody(s *l7.Session, p []byte, end bool) ([]byte, er
 	return produced, c.err()
 }
 
-// writer is the http.ResponseWriter of a middleware. It keeps what it gets until a phase takes that.
+// writer is the http.ResponseWriter that a middleware gets. It buffers what is written until a phase takes it.
 type writer struct {
 	call   *call
 	header http.Header
 
 	mu       sync.Mutex  // guards the fields below
 	status   int         // 0 until the head is written
-	written  http.Header // the header at that moment
+	written  http.Header // a copy of header from the moment when the head was written
 	body     []byte
 	bypassed bool // the client gets the backend's body directly
 }
@@ -180,7 +181,7 @@ func (w *writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Flush only ends the head, because each phase sends all that was written.
+// Flush only completes the head, because each phase sends everything that was written anyway.
 func (w *writer) Flush() { w.WriteHeader(http.StatusOK) }
 
 func (w *writer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
@@ -207,7 +208,8 @@ func (w *writer) bypass() {
 	w.bypassed = true
 }
 
-// trailers returns those that were set in either way that net/http has. The middleware must have returned.
+// trailers returns the trailers, whether they were declared in the Trailer header or set with http.TrailerPrefix. The
+// middleware must have returned.
 func (w *writer) trailers() http.Header {
 	all := http.Header{}
 	for name := range strings.SplitSeq(strings.Join(w.header["Trailer"], ","), ",") {

@@ -12,25 +12,26 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// upload is the body of a request in a middleware. The proxy pushes pieces while a middleware pulls them, so Read asks
-// the current phase for each one. If the middleware has wrapped the body, a goroutine reads the wrapper for the backend.
+// upload is the request body that a middleware reads. The proxy pushes chunks, whereas a middleware pulls them, so Read
+// asks the current phase for each one. If the middleware has wrapped the body, a goroutine reads from the wrapper and
+// passes the result to the backend.
 type upload struct {
 	call     *call
-	wanted   chan struct{} // Read has no bytes left
-	input    chan piece    // one answer to each signal of wanted
-	output   chan piece    // what the wrapper returns; nil if there is none
+	wanted   chan struct{} // signals that Read needs more bytes
+	input    chan piece    // carries one answer to each signal on wanted
+	output   chan piece    // carries what the wrapper returns; nil if the body is not wrapped
 	bypassed atomic.Bool   // the backend gets the body directly
 
 	mu     sync.Mutex // held during Read
 	unread piece
 
 	// Only the phases use the fields below.
-	hasPrefix bool   // the middleware has read before it called next
-	prefix    []byte // what it got then, and the RequestBody phases have not repeated yet
-	isWhole   bool   // it got the whole body then
-	waits     bool   // a signal of wanted is unanswered
+	hasPrefix bool   // the middleware read from the body before it called next
+	prefix    []byte // the part of those bytes that the RequestBody phase has not seen yet
+	isWhole   bool   // those bytes were the whole body
+	waits     bool   // a signal on wanted has not been answered yet
 	ended     bool   // the wrapper has returned io.EOF
-	rejected  bool   // it has returned another error
+	rejected  bool   // the wrapper has returned another error
 	flow      outflow
 }
 
@@ -91,7 +92,8 @@ func (u *upload) givePrefix(body []byte, complete bool) {
 	u.input <- p
 }
 
-// passOn chooses the way of the body, for the request that the middleware gave to next.
+// passOn decides how the body reaches the backend: directly, or through the middleware's wrapper. r is the request that
+// the middleware passed to next.
 func (u *upload) passOn(s *l7.Session, r *http.Request) error {
 	body := r.Body
 	if body == nil {
@@ -150,7 +152,7 @@ func (m *middleware) requestBody(s *l7.Session, p []byte, end bool) ([]byte, err
 	if u.output == nil {
 		return p, c.err()
 	}
-	if isClosed(c.released) && !u.ended { // the backend must not take a part of the body for the whole
+	if isClosed(c.released) && !u.ended { // the backend must not mistake a partial body for a complete one
 		return nil, c.fail(errUploadOutlasts)
 	}
 	produced, err := u.transform(s, newPiece(p[known:], end))

@@ -2,7 +2,7 @@ package nethttp
 
 import "log/slog"
 
-// misuse is something that a middleware needs, and that the phases of a filter cannot give.
+// misuse is the error for something that a middleware tried to do and that a filter's phases cannot support.
 type misuse struct{ problem, fix string }
 
 func (m *misuse) Error() string { return "the middleware " + m.problem + ": " + m.fix }

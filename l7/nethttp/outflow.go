@@ -10,11 +10,11 @@ const maxBuffered = 8 << 20
 
 var keepLength = private.KeepLength.(func(*l7.Session))
 
-// outflow is a body that leaves a middleware. If the message keeps its Content-Length, outflow enforces that as many
-// bytes leave as have entered, because the receiver would read further ones as the next message.
+// outflow is a body on its way out of a middleware. If the message keeps its Content-Length, outflow ensures that
+// exactly as many bytes leave as entered, because the receiver would read any excess as the next message.
 type outflow struct {
-	length   int64   // the Content-Length; not positive: any length is right
-	mismatch *misuse // the error for another length
+	length   int64   // the Content-Length; any length is allowed if this is not positive
+	mismatch *misuse // the error to return for a wrong length
 	in, out  int64
 	pending  []byte
 }
@@ -25,7 +25,7 @@ func (o *outflow) keepLength(s *l7.Session, length int64, mismatch *misuse) {
 	o.length, o.mismatch = length, mismatch
 }
 
-// pass returns the bytes to send after the middleware has made a piece of n bytes into produced.
+// pass returns the bytes to send, given that the middleware has turned a chunk of n bytes into produced.
 func (o *outflow) pass(n int, produced []byte, end bool) ([]byte, error) {
 	if o.length <= 0 {
 		return produced, nil
@@ -40,7 +40,7 @@ func (o *outflow) pass(n int, produced []byte, end bool) ([]byte, error) {
 	}
 	size = min(size, room)
 	if !end && size > 0 && o.out+size == o.length {
-		size-- // the middleware can still fail, and then the message must not look complete
+		size-- // hold back the last byte: if the middleware still fails, the message must not look complete
 	}
 	o.out += size
 	o.pending = produced[size:]

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// maxRequests bounds the requests in all handlers of a process, and those that one middleware works on at a moment.
+// maxRequests limits the concurrent requests in all handlers of a process together, and in each middleware.
 const maxRequests = 1 << 16
 
 // origin is the part of an http.Request that no header field carries.
@@ -91,7 +91,7 @@ func updateFields(fields *l7.Header, h http.Header) {
 	}
 }
 
-// belongsToProxy reports whether the proxy writes this field itself, so that an l7.Header must not have it.
+// belongsToProxy reports whether the proxy writes this field itself, in which case an l7.Header must not contain it.
 func belongsToProxy(name string) bool {
 	switch http.CanonicalHeaderKey(name) {
 	case "Connection", "Content-Length", "Host", "Keep-Alive", "Proxy-Connection", "Te", "Transfer-Encoding", "Upgrade":

@@ -13,17 +13,18 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// requestsPerSocket is far below the proxy's default limit of connections to one backend, and fits the backlog of a
-// listening socket. So a request never waits for the long requests of others: it gets a further socket.
+// requestsPerSocket limits the concurrent requests on one socket. It is far below the proxy's default connection limit
+// per backend, and fits a listening socket's backlog. So a request never queues behind long-running ones: another
+// socket is opened for it.
 const requestsPerSocket = 128
 
-// sockets are shared by all handlers of the process. They open on demand, so that a validation opens none.
+// sockets are shared by all handlers in the process. They are opened on demand, so that validation opens none.
 var sockets socketSet
 
 type socketSet struct {
 	mu    sync.Mutex
 	open  []*socket
-	users int // requests and running filters; the last one closes the sockets
+	users int // counts requests and running filters; the last to leave closes the sockets
 }
 
 // socket is a private address of the server.
@@ -33,7 +34,7 @@ type socket struct {
 	requests int // guarded by socketSet.mu
 }
 
-// acquire returns a socket with room for a request. It prefers the first ones, whose connections then stay in use.
+// acquire returns a socket with room for a request. It prefers the first sockets, so that their connections are reused.
 func (set *socketSet) acquire() (*socket, error) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -54,7 +55,7 @@ func (set *socketSet) acquire() (*socket, error) {
 	return nil, &l7.Error{Status: 503, Reason: lb.Overload, Err: fmt.Errorf("handlers already serve %d requests", maxRequests)}
 }
 
-// release ends a request on s, or the use by a filter if s is nil.
+// release ends a request on s. If s is nil, it drops a running filter's reference instead.
 func (set *socketSet) release(s *socket) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -64,7 +65,7 @@ func (set *socketSet) release(s *socket) {
 	set.users--
 	if set.users == 0 {
 		for _, s := range set.open {
-			go s.server.Close() // it waits for Serve, which the loop must not do
+			go s.server.Close() // Close waits for Serve to return, which would block the loop
 		}
 		set.open = nil
 	}
@@ -80,8 +81,8 @@ func (set *socketSet) keepOpen(ctx context.Context) error {
 	return nil
 }
 
-// openSocket serves a new abstract socket, because a worker may create no files. The server needs no timeouts: its only
-// client is the proxy, which applies those of the route and closes idle connections.
+// openSocket starts a server on a new abstract Unix socket, because a worker may not create files. The server needs no
+// timeouts: its only client is the proxy, which applies the route's timeouts and closes idle connections.
 func openSocket() (*socket, error) {
 	name := "@lbd-handler-" + rand.Text()
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: name})
@@ -97,7 +98,7 @@ func openSocket() (*socket, error) {
 	return s, nil
 }
 
-// privateListener closes the connections of other processes without reading from them.
+// privateListener closes connections from other processes without reading from them.
 type privateListener struct{ *net.UnixListener }
 
 func (l privateListener) Accept() (net.Conn, error) {

@@ -1,4 +1,4 @@
-// Package setting has the types with a special meaning for l7.Settings.Decode:
+// Package setting defines the types that have a special meaning for l7.Settings.Decode:
 //
 //	var c struct {
 //		Rules   setting.File  `yaml:"rules" need:"true"`
@@ -11,8 +11,8 @@ package setting
 
 import "strconv"
 
-// File names a file. The supervisor reads it for the workers, shares it with the other nodes, and builds the filter
-// again when it changes.
+// File is a setting that names a file. The supervisor reads the file for the workers and shares it with the other
+// nodes. The filter is rebuilt when the file changes.
 type File struct {
 	Name    string
 	Content []byte
@@ -22,13 +22,13 @@ type File struct {
 // Pool names a pool, for Session.PoolNamed. A configuration without that pool is rejected.
 type Pool string
 
-// Bytes is a size, which a file writes as 500, 64KiB or 1MiB.
+// Bytes is a size in bytes. A configuration file writes it as 500, 64KiB or 1MiB.
 type Bytes int64
 
-// Share is a fraction between 0 and 1, which a file writes as 20%.
+// Share is a fraction between 0 and 1. A configuration file writes it as a percentage, such as 20%.
 type Share float64
 
-// String writes the size in its largest whole unit.
+// String formats the size in the largest unit that divides it evenly.
 func (b Bytes) String() string {
 	for _, u := range []struct {
 		name string
