@@ -20,33 +20,33 @@ type Config struct {
 	Fastpath FastpathSettings `key:"fastpath"`
 	// How the network delivers packets to VIPs.
 	Announce AnnounceSettings `key:"announce"`
-	// Blocks and rate limits by source address, for all listeners and services. It is part of a shared configuration;
-	// while that has none, the section in the file of each node applies.
+	// Block lists and rate limits by source address, for all listeners and services. This section is part of the shared
+	// configuration. If the shared configuration lacks it, each node uses the section in its own file.
 	Protect ProtectSettings `key:"protect"`
 	// Membership of this node in a cluster. Default: a standalone node.
 	Cluster *ClusterSettings `key:"cluster"`
-	// Level of the daemon's log, and the access log.
+	// The daemon's log level, and the access log.
 	Log LogSettings `key:"log"`
-	// Distributed tracing of HTTP requests with OpenTelemetry. Default: no tracing, and backends get
-	// the header traceparent unchanged.
+	// Distributed tracing of HTTP requests with OpenTelemetry. Default: no tracing, and backends get the traceparent
+	// header unchanged.
 	Trace *TraceSettings `key:"trace"`
-	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. From other clients, the proxy removes
-	// these headers.
+	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
+	// other clients.
 	Trusted TrustedProxies `key:"trusted"`
-	// Headers that describe the proxy and the client to backends, besides X-Forwarded-*.
+	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `key:"proxy_headers"`
 	// Graceful shutdown of connections.
 	Drain DrainSettings `key:"drain"`
 	// Limits on the resources that clients can use.
 	Limits Limits `key:"limits"`
-	// Memory and disks of the HTTP cache, which routes with the filter `cache` use.
+	// Memory and disks for the HTTP cache, which is used by routes with the `cache` filter.
 	Cache CacheSettings `key:"cache"`
 	// Admin API, metrics and dashboard.
 	Admin AdminSettings `key:"admin"`
-	// CA for certificates that lbd obtains and renews by itself, see `listeners.NAME.tls.certificates.acme`.
+	// How lbd obtains and renews certificates from a CA. To request one, set `listeners.NAME.tls.certificates.acme`.
 	ACME ACMESettings `key:"acme"`
-	// Addresses that the workers serve, by name. An address that no interface of the host has,
-	// except `lo`, is a VIP: all nodes of the cluster serve it.
+	// Addresses that the workers serve, by name. An address that is not assigned to any of the host's interfaces (other
+	// than `lo`) is a VIP, which all nodes of the cluster serve.
 	Listeners map[string]Listener `key:"listeners"`
 	// Rules that assign HTTP requests to pools. The first route that matches applies.
 	Routes []Route `key:"routes"`
@@ -368,8 +368,8 @@ func (Rewrite) FilterName() string { return "rewrite" }
 type NodeSettings struct {
 	// Name of this node, unique in the cluster. Default: the host name.
 	Name string `key:"name"`
-	// IP address at which peers and backends reach this node. A cluster and VIPs need it.
-	// Default: the address of `cluster.bind`.
+	// IP address at which peers and backends reach this node. It is required for a cluster and for VIPs. Default: the
+	// address in `cluster.bind`.
 	Address string `key:"address"`
 	// Share of the cluster's new connections that this node gets, relative to the other nodes. Set it on all nodes or
 	// on none. Default: the number of its worker threads.
@@ -378,8 +378,7 @@ type NodeSettings struct {
 	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR, else /var/lib/lbd; without root
 	// $XDG_STATE_HOME/lbd.
 	DataDir string `key:"data_dir"`
-	// Directory for sockets and locks, emptied by a reboot. Default: /run/lbd; without root
-	// $XDG_RUNTIME_DIR/lbd.
+	// Directory for sockets and locks, which a reboot must empty. Default: /run/lbd; without root $XDG_RUNTIME_DIR/lbd.
 	RunDir string `key:"run_dir"`
 }
 
@@ -388,18 +387,19 @@ type WorkerSettings struct {
 	// Number of worker processes, from 1 to 64. Each has its own copy of the program's variables.
 	// Default: daemon.Program.Processes.
 	Processes int `key:"processes"`
-	// Threads of each worker process. `auto` divides the CPUs, or a CPU quota, among the processes.
+	// Number of threads in each worker process. `auto` divides the CPUs, or the CPU quota, among the processes.
 	// From 0 to 256. 0 means `auto`.
 	Threads int `key:"threads"`
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
 	// if that user exists, else UID 65534.
 	User string `key:"user"`
-	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections stay
-	// with Go's crypto/tls: they need more memory, and cannot move to a new worker at an upgrade.
+	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections keep using
+	// Go's crypto/tls. They then need more memory, and cannot move to a new worker in an upgrade.
 	// Default: true.
 	RecordLayer *bool `key:"record_layer"`
-	// Bind new worker processes to NUMA nodes, and select the thread of a connection by its receive queue. Both apply
-	// only if the host permits equal shares.
+	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
+	// nodes, and selects each connection's thread by its receive queue. It does either only if the host's layout allows
+	// an equal share for each.
 	// Default: true.
 	Locality *bool `key:"locality"`
 }
@@ -412,16 +412,15 @@ type FastpathSettings struct {
 	Mode string `key:"mode"`
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `key:"required"`
-	// Network interfaces that receive packets to VIPs. Without any, no XDP program is attached
-	// and the kernel only assigns connections to workers. lbd adds the interface that carries the
-	// tunnel between nodes. Default: `announce.l2.interfaces`, and the
-	// interfaces of the routers in `announce.bgp` if all are unnumbered.
+	// Network interfaces that receive packets to VIPs. If there are none, no XDP program is attached, and the kernel
+	// only assigns connections to workers. lbd adds the interface that carries the tunnel between nodes. Default:
+	// `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp` if all of them are unnumbered.
 	Interfaces []string `key:"interfaces"`
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:
 	// /sys/fs/bpf/lbd/NODE.
 	Pins string `key:"pins"`
-	// Limit of the flows of all `nat` services on this node. New flows above it are dropped. A
-	// flow takes about 400 bytes of kernel memory.
+	// Maximum number of flows in all `nat` services on this node. Further new flows are dropped. A flow takes about 400
+	// bytes of kernel memory.
 	// From 16 to 4194304. Default: 262144.
 	NATFlows int `key:"nat_flows"`
 }
@@ -435,36 +434,38 @@ type AnnounceSettings struct {
 	BGP *BGPSettings `key:"bgp"`
 }
 
-// ProtectSettings selects the packets to listeners and services that a node drops. The longest prefix
-// that contains a source address decides.
+// ProtectSettings selects which packets to listeners and services a node drops. If several prefixes contain a source
+// address, the longest one decides.
 type ProtectSettings struct {
-	// Source networks whose packets are dropped. The longest matching prefix decides. `{ file: abusers.lst }` stands for
-	// the networks in a file, except those of `allow`.
+	// Source networks whose packets are dropped. The longest matching prefix in `block` and `allow` decides. An entry
+	// such as `{ file: abusers.lst }` blocks the networks in that file, except those in `allow`.
 	Block []Network `key:"block"`
-	// Source networks without rate limits. They are exempt from bans, and from the block of a shorter prefix.
+	// Source networks that are exempt from rate limits and bans. They also override a shorter prefix in `block`.
 	Allow []string `key:"allow"`
-	// Rules that ban clients on all nodes, by name. They never ban `allow`, trusted proxies, nodes or backends.
+	// Rules that ban clients on all nodes, by name. They never ban networks in `allow`, trusted proxies, nodes or
+	// backends.
 	Ban map[string]BanRule `key:"ban"`
-	// Prefix length of the IPv6 networks that count as one client. Many home connections have a /56, and can use all of its
-	// addresses. It applies to this section, to `limits.per_client` and to `rate_limit`. An IPv4 client is one address.
+	// Prefix length of the IPv6 networks that count as one client. For example, many home connections get a /56, and
+	// can use any address in it. The setting applies to this section, to `limits.per_client` and to `rate_limit`. An
+	// IPv4 client is always one address.
 	// From 32 to 128. Default: 64.
 	IPv6Prefix int `key:"ipv6_prefix"`
-	// Packets per second that one client can send. For TCP it needs the fast path. 0: no limit.
+	// Packets per second that one client may send. Limiting TCP needs the fast path. 0 means no limit.
 	// From 0 to 100000000.
 	PacketsPerSecond int `key:"packets_per_second"`
-	// New connections (TCP SYNs, QUIC handshakes) per second and client. 0: no limit.
+	// New connections (TCP SYNs and QUIC handshakes) per second that one client may open. 0 means no limit.
 	// From 0 to 100000000.
 	SYNsPerSecond int `key:"syns_per_second"`
-	// Packets of unknown flows that each CPU forwards to other nodes, per second. After nodes join or
-	// leave, a node forwards packets without a local connection to the previous owner of the flow.
-	// The limit prevents an ACK scan from flooding the nodes. 0: no limit.
+	// Packets of unknown flows that each CPU may forward to other nodes per second. After nodes join or leave, a node
+	// forwards packets for which it has no connection to the flow's previous owner. The limit prevents an ACK scan from
+	// flooding the nodes. 0 means no limit.
 	// From 0 to 100000000. Default: 1000000.
 	UnknownFlowsPerSecond *int `key:"unknown_flows_per_second"`
 }
 
 // ClusterSettings configures gossip.
 type ClusterSettings struct {
-	// Name of the cluster. Nodes ignore gossip of clusters with another name.
+	// Name of the cluster. Nodes ignore gossip from clusters with a different name.
 	// Default: lbd.
 	Name string `key:"name"`
 	// Address and port for gossip, over UDP and TCP.
@@ -472,10 +473,10 @@ type ClusterSettings struct {
 	Bind string `key:"bind"`
 	// Addresses (host:port) of other nodes, which this node contacts to join the cluster.
 	Join []string `key:"join"`
-	// File with the keys that encrypt gossip; `lbctl cluster key new` prints a key. It is
-	// required unless `bind` is a loopback address. A relative path refers to the directory of the configuration.
+	// File with the keys that encrypt gossip; `lbctl cluster key new` prints a key. It is required unless `bind` is a
+	// loopback address. A relative path is resolved against the directory of the configuration file.
 	KeyFile string `key:"key_file"`
-	// An existing etcd that keeps the shared configuration. Default: the nodes run one themselves after
+	// An existing etcd cluster that stores the shared configuration. Default: the nodes run etcd themselves after
 	// `lbctl config adopt`.
 	Store *StoreSettings `key:"store"`
 }
@@ -489,16 +490,16 @@ type LogSettings struct {
 	// `unix:PATH`, `udp://HOST:PORT` and `tcp://HOST:PORT` name other syslog servers.
 	// Default: stdout.
 	Access string `key:"access"`
-	// Facility for syslog.
+	// Syslog facility.
 	// Values: user, daemon, local0, local1, local2, local3, local4, local5, local6, local7. Default: local0.
 	Facility string `key:"facility"`
-	// Format of the access log. `json` writes one object per line, `combined` the format of Apache
-	// and nginx.
+	// Format of the access log. `json` writes one object per line, and `combined` is the format of Apache and nginx.
 	// Values: json, combined. Default: json.
 	Format string `key:"format"`
-	// Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`.
+	// Extra fields in the JSON access log. Each value is a text with placeholders, such as `agent:
+	// "{header.user-agent}"`.
 	Fields map[string]string `key:"fields"`
-	// Query parameters whose values are masked in logs; `*` stands for any text. `default` stands for the usual
+	// Query parameters whose values are masked in logs; `*` matches any text. The entry `default` stands for the usual
 	// names of secrets, such as `*token*`, `*passw*`, `*key` and `code`. `[]` masks nothing.
 	// Default: default.
 	Redact []string `key:"redact"`
@@ -506,22 +507,20 @@ type LogSettings struct {
 
 // TraceSettings selects the requests that are traced, and the collector of their spans.
 type TraceSettings struct {
-	// URL of an OpenTelemetry collector that receives OTLP over HTTP. A URL without a path gets
-	// /v1/traces.
+	// URL of an OpenTelemetry collector that receives OTLP over HTTP. If the URL has no path, lbd appends /v1/traces.
 	// Required.
 	To string `key:"to"`
-	// Share of the traces beginning at lbd that are sampled. A continued trace keeps the decision
-	// of the client.
+	// Share of new traces that are sampled. A request that continues a trace keeps the client's sampling decision.
 	// Default: 1%.
 	Share *setting.Share `key:"share"`
-	// Requests that keep the trace they arrive with. `trusted`: those from trusted proxies, so that
-	// other clients cannot force sampling.
+	// Which requests keep the trace that they arrive with. With `trusted`, only requests from trusted proxies do, so
+	// that other clients cannot force sampling.
 	// Values: always, trusted, never. Default: always.
 	Keep string `key:"keep"`
 	// Name of lbd in traces (`service.name`).
 	// Default: lbd.
 	Service string `key:"service"`
-	// Headers of the requests to the collector, such as an API key.
+	// Headers to send to the collector, such as an API key.
 	Headers map[string]string `key:"headers"`
 	// PEM file with the CAs that sign the collector's certificate. Default: the system's CAs.
 	CA string `key:"ca"`
@@ -532,39 +531,38 @@ type TrustedProxies struct {
 	// Networks of the proxies. `{ file: cdn.lst }` stands for the networks in a file.
 	// Required.
 	From []Network `key:"from"`
-	// Header in which the proxies report the address of the client, such as `cf-connecting-ip`. lbd removes it from
-	// the requests of other clients. Default: x-forwarded-for.
+	// Header in which the proxies report the client's address, such as `cf-connecting-ip`. lbd removes it from the
+	// requests of other clients. Default: x-forwarded-for.
 	Header string `key:"header"`
 }
 
-// ProxyHeaderSettings selects headers that describe the proxy, and the client headers
-// that backends receive.
+// ProxyHeaderSettings selects the headers that describe the proxy, and which client headers reach backends.
 type ProxyHeaderSettings struct {
 	// Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*.
 	Forwarded bool `key:"forwarded"`
-	// Add `by` to that header: the address and port to which the client connected.
+	// Add the `by` parameter to the Forwarded header, with the address and port to which the client connected.
 	ForwardedBy bool `key:"forwarded_by"`
-	// Set X-Real-IP to the address of the client. Unlike a filter that sets it, this works on routes with a cache.
+	// Set X-Real-IP to the client's address. Unlike a filter that sets the header, this works on routes with a cache.
 	RealIP bool `key:"real_ip"`
-	// Set X-Forwarded-Port to the port to which the client has connected. The value of a trusted proxy stays.
+	// Set X-Forwarded-Port to the port to which the client connected. A value from a trusted proxy is kept.
 	Port bool `key:"port"`
 	// Name of this proxy in the Via header of requests and responses. Default: no Via header.
 	Via string `key:"via"`
-	// Keep request headers whose names contain an underscore, such as gRPC metadata. CGI
-	// backends read `x_user` as `x-user`, so a client could forge a header that a filter sets.
-	// Names that resemble headers of the proxy, such as `x_forwarded_for`, are always removed.
+	// Keep request headers whose names contain an underscore, such as gRPC metadata. They are removed by default
+	// because CGI backends read `x_user` as `x-user`, so a client could forge a header that a filter sets. Names that
+	// resemble the proxy's own headers, such as `x_forwarded_for`, are always removed.
 	Underscores bool `key:"underscores"`
 }
 
 // DrainSettings bounds how long open connections continue.
 type DrainSettings struct {
-	// Time that open connections get to finish after a shutdown or a drain begins. It does not
-	// limit the connections of other nodes.
+	// Time that open connections get to finish after a shutdown or a drain begins. It does not limit connections on
+	// other nodes.
 	// From 0s to 24h. Default: 30s.
 	Timeout *time.Duration `key:"timeout"`
-	// Time for which an old worker serves the connections that cannot move to a new one. It begins with
-	// an upgrade or `lbctl worker drain`, and is at least `timeout`. The oldest workers end earlier if
-	// more than 3 sets linger, or if all workers together exceed `limits.memory` times `workers.processes`.
+	// How long an old worker keeps serving the connections that cannot move to a new one. The time starts with an
+	// upgrade or `lbctl worker drain`, and is never shorter than `timeout`. The oldest workers exit earlier if more
+	// than 3 sets of workers linger, or if all workers together exceed `limits.memory` times `workers.processes`.
 	// From 0s to 24h. Default: 1h.
 	Linger *time.Duration `key:"linger"`
 }
@@ -574,16 +572,16 @@ type Limits struct {
 	// Maximum number of open client connections on this node.
 	// From 1 to 10000000. Default: 100000.
 	Connections int `key:"connections"`
-	// Maximum number of open connections per client on this node. A client is an IPv4 address or
-	// an IPv6 network of the size `protect.ipv6_prefix`. Networks in `trusted` have no such limit.
+	// Maximum number of open connections per client on this node. A client is an IPv4 address, or an IPv6 network with
+	// the prefix length `protect.ipv6_prefix`. Networks in `trusted` are exempt.
 	// From 0 to 10000000. 0 means `off`. Default: 10000.
 	PerClient *int `key:"per_client"`
-	// Maximum memory of each worker process. Close to the limit, keep-alive connections are closed; at
-	// the limit, the largest clients are rejected, and at 125 % of it all clients. `auto` divides 70 % of
-	// the memory of the host or control group among the workers.
+	// Maximum memory of each worker process. Close to the limit, the worker closes keep-alive connections. At the
+	// limit, it rejects the clients that use the most memory, and at 125 % it rejects all clients. `auto` divides 70 %
+	// of the host's or control group's memory among the workers.
 	// From 0B to 1TiB. 0B means `auto`.
 	Memory setting.Bytes `key:"memory"`
-	// Maximum size of a request's or response's headers, with the first line.
+	// Maximum size of the headers of a request or response, including the first line.
 	// From 1KiB to 1MiB. Default: 64KiB.
 	Head setting.Bytes `key:"head"`
 	// Maximum number of headers in a request or response.
@@ -592,50 +590,47 @@ type Limits struct {
 	// Maximum length of a request's URI. Longer ones get status 414.
 	// From 256B to 1MiB. Default: 16KiB.
 	URI setting.Bytes `key:"uri"`
-	// Minimum transfer rate of request and response bodies, in bytes per second. A client that
-	// sends or reads more slowly for 30 s is disconnected (for a request body: for the
-	// `timeout.idle` of its route). `off` only limits silence.
+	// Minimum transfer rate of request and response bodies, in bytes per second. A client is disconnected if it reads
+	// more slowly for 30 s, or sends more slowly for its route's `timeout.idle`. With `off`, only a client that
+	// transfers nothing is disconnected.
 	// From 0B to 1MiB. 0B means `off`. Default: 256B.
 	BodyRate *setting.Bytes `key:"body_rate"`
-	// Time to read and discard the rest of a rejected upload. A client that sends its whole
-	// request first can then still receive the response. Reading ends earlier after 5 s of
-	// silence, and while connections or memory run short.
+	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
+	// before reading still receive the response. lbd stops earlier after 5 s of silence, or when connections or memory
+	// run short.
 	// From 0s to 24h. Default: 5m.
 	Linger *time.Duration `key:"linger"`
 }
 
-// CacheSettings sizes the HTTP cache and shares it.
+// CacheSettings sets the size of the HTTP cache, and whether nodes share it.
 type CacheSettings struct {
-	// Memory for cached responses on this node, which all workers share. `auto` takes a tenth of the
-	// memory of the host or control group. The system provides it as the cache fills. A new value
-	// empties it. The minimum is 32 MiB.
+	// Memory for cached responses on this node, which all workers share. `auto` takes a tenth of the host's or control
+	// group's memory. The memory is allocated as the cache fills. Changing the value empties the cache. The minimum is
+	// 32 MiB.
 	// From 0B to 1TiB. 0B means `auto`.
 	Memory setting.Bytes `key:"memory"`
-	// Files that extend the memory, one per device. They keep responses that were requested more
-	// than once, also over a restart of the host. A full, slow or broken device fails no request.
+	// Files that extend the cache beyond memory, one per device. They hold responses that were requested more than
+	// once, and survive a reboot. A full, slow or broken device does not fail any request.
 	Disk []CacheDisk `key:"disk"`
-	// Share one cache with the nodes of the cluster that also set this. Each response is owned by one
-	// node, which fetches it for all. The nodes connect over TLS to the port of
-	// `cluster.bind` plus one.
+	// Share one cache with the other nodes of the cluster that set this. Each response is owned by one node, which
+	// fetches it for all of them. The nodes connect to each other over TLS, at the port of `cluster.bind` plus one.
 	Share bool `key:"share"`
 }
 
 // AdminSettings selects where the admin API is served.
 type AdminSettings struct {
-	// Unix socket of the admin API, for root and the group lbd-admin. Access to it is equivalent
-	// to root, because an upgrade executes a program as the user of lbd. Default:
-	// `node.run_dir`/lbd.sock.
+	// Unix socket of the admin API, for root and the group lbd-admin. Access to it is equivalent to root, because an
+	// upgrade can execute any binary as lbd's user. Default: `node.run_dir`/lbd.sock.
 	Socket string `key:"socket"`
 	// Unix socket with read-only access for every user of the host, or `off`. It does not show
 	// the configuration file. Default: off.
 	ReadOnlySocket string `key:"read_only_socket"`
-	// Group whose members may read the state, and drain and weigh backends. If the host has it, lbd opens a socket
-	// for it beside the admin socket, such as lbd-deploy.sock.
+	// Group whose members may read the state, drain backends and override their weights. If the group exists, lbd opens
+	// a separate socket for it beside the admin socket, such as lbd-deploy.sock.
 	// Default: lbd-deploy.
 	DeployGroup string `key:"deploy_group"`
-	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of
-	// them are read-only. At a loopback address, the server only accepts requests whose host is
-	// an IP address or localhost. Default: off.
+	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. On a
+	// loopback address, the server accepts only requests whose Host is an IP address or localhost. Default: off.
 	HTTP string `key:"http"`
 }
 
@@ -647,16 +642,16 @@ type ACMESettings struct {
 	// do not trust `staging`, the test CA of Let's Encrypt. By using a CA you accept its terms of service.
 	// Default: letsencrypt.
 	Directory string `key:"directory"`
-	// PEM file with CAs that verify the server of `directory`. Default: the CAs of the system.
+	// PEM file with the CAs that sign the ACME server's own certificate. Default: the system's CAs.
 	CA string `key:"ca"`
 	// Credentials for CAs that issue only to customers (external account binding).
 	EAB *ACMEBinding `key:"eab"`
 	// Certificate profile, such as `tlsserver` or `shortlived`. Default: the CA's default profile, or
 	// `shortlived` for IP addresses at Let's Encrypt.
 	Profile string `key:"profile"`
-	// How lbd creates the DNS records by which the CA verifies domains (DNS-01). Wildcards need them.
-	// For other domains the CA connects to port 80 or 443 if this fails, and first for those on demand.
-	// Default: the CA connects to port 80 or 443.
+	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this.
+	// Other domains use DNS first, and fall back to a challenge on port 80 or 443; on-demand domains try the port
+	// first. Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `key:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
 	// orders a certificate when the first client requests the domain. Default: off.
@@ -665,103 +660,106 @@ type ACMESettings struct {
 
 // Listener is an address that the workers serve.
 type Listener struct {
-	// IP address and port, or several. ":80" accepts IPv4 and IPv6 on all addresses of the host. Each
-	// address after the first one is a listener of its own in `lbctl` and in metrics, such as `web:8080`.
+	// IP address and port to listen on, or a list of them. ":80" accepts IPv4 and IPv6 on all addresses of the host.
+	// Each address after the first appears as a separate listener in `lbctl` and in metrics, such as `web:8080`.
 	// Required.
 	Bind []string `key:"bind"`
-	// Protocol of the clients. `http` and `https` accept HTTP/1.1 and HTTP/2, and `tcp` forwards a byte
-	// stream to `pool`. `tls` does the same for any protocol over TLS, and decrypts the stream.
+	// Protocol that clients speak. `http` and `https` accept HTTP/1.1 and HTTP/2. `tcp` forwards a byte stream to
+	// `pool`. `tls` decrypts any protocol over TLS, and forwards it in the same way.
 	// Values: http, https, tcp, tls. Default: http.
 	Protocol string `key:"protocol"`
 	// Certificates and client authentication, for protocols `https` and `tls`.
 	TLS *ServerTLS `key:"tls"`
-	// Filters for all requests of the listener, also those without a route. They run before the filters
-	// of the route, and have the keys of `routes[].filters`, except `cache`. On `tcp` and `tls`, only `access`
-	// and other filters that decide about connections.
+	// Filters for all requests to this listener, including those that match no route. They run before the route's
+	// filters, and have the same keys as `routes[].filters`, except `cache`. `tcp` and `tls` listeners permit only
+	// filters that apply to connections, such as `access`.
 	Filters []Filter `key:"filters"`
-	// Time limits of all requests of the listener. A key in the `timeout` of a route overrides the same key here.
+	// Timeouts for all requests to this listener. A key in a route's `timeout` overrides the same key here.
 	Timeout RouteTimeout `key:"timeout"`
 	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. For `http` and `https`.
 	// Default: true.
 	HTTP2 *bool `key:"http2"`
-	// Maximum number of concurrent requests on a connection of HTTP/2 or HTTP/3. Most clients queue further
-	// ones, but Java's HttpClient fails them. A new value applies to new connections.
+	// Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection. Most clients queue further requests,
+	// but Java's HttpClient fails them. A new value applies only to new connections.
 	// From 1 to 10000. Default: 250.
 	Streams int `key:"streams"`
-	// Order of GOAWAY and the last responses when an HTTP/2 connection drains. Most clients need `last`, and the `fetch`
-	// of Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or `Accept-Language: *`.
+	// Whether a draining HTTP/2 connection sends GOAWAY before or after its last responses. Most clients need `last`,
+	// but `fetch` in Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or
+	// `Accept-Language: *`.
 	// Values: auto, first, last. Default: auto.
 	Goaway string `key:"goaway"`
-	// Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by
-	// `Alt-Svc`. For protocol `https`.
+	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. For protocol
+	// `https`.
 	HTTP3 bool `key:"http3"`
-	// Handshakes of HTTP/3.
+	// Settings for HTTP/3 handshakes.
 	QUIC *QUIC `key:"quic"`
-	// Accept the PROXY protocol, versions 1 and 2, from load balancers in front.
+	// Accept the PROXY protocol, versions 1 and 2, from load balancers in front of lbd.
 	ProxyProtocol *ProxyProtocol `key:"proxy_protocol"`
 	// Pool that receives the connections, for protocols `tcp` and `tls`.
 	Pool string `key:"pool"`
-	// Pools by the server name (SNI) that the client sends, for protocol `tls`. `*.db.example` matches
-	// all names below db.example. Other clients get `pool`; without it, their connections are closed.
+	// Pool for each server name (SNI) that clients send, for protocol `tls`. `*.db.example` matches all names below
+	// db.example. Other connections go to `pool`, or are closed if that is not set.
 	ServerNames map[string]string `key:"server_names"`
-	// Pools that get connections with these server names (SNI) without decryption, for protocols
-	// `https` and `tls`. `*.vpn.example` matches all names below vpn.example. A `tls` listener without
-	// `tls` decrypts nothing, and `pool` gets all other connections.
+	// Pool for each server name (SNI) whose connections are forwarded without decryption. For protocols `https` and
+	// `tls`. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no `tls` section
+	// decrypts nothing, and sends all other connections to `pool`.
 	Passthrough map[string]string `key:"passthrough"`
-	// Maximum number of open connections of each address on this node, below `limits.connections`.
+	// Maximum number of open connections to each of the listener's addresses on this node. `limits.connections` applies
+	// as well.
 	// From 0 to 10000000. 0 means `unlimited`.
 	Connections int `key:"connections"`
-	// Treatment of IP fragments to a VIP. `drop` discards them. `hash` accepts them: nodes are then
-	// selected by address without the port, so one node gets all connections of a client.
-	// Listeners and services at one address need the same value.
+	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but nodes are then selected by
+	// address alone, so one node gets all connections from a client. Listeners and services that share an address need
+	// the same value.
 	// Values: drop, hash. Default: drop.
 	Fragments string `key:"fragments"`
-	// Send backends the normalized path: without `//`, `/../` and unneeded escapes such as `%61`.
-	// Routes match the normalized path in any case. For `http` and `https`.
+	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
+	// the normalized path. For `http` and `https`.
 	Normalize bool `key:"normalize"`
-	// Time without data in both directions after which a connection without HTTP is closed. While output waits for
-	// the client, `limits.body_rate` applies instead.
+	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction. While output is
+	// waiting for the client, `limits.body_rate` applies instead.
 	// From 1s to 720h. Default: 1h.
 	IdleTimeout time.Duration `key:"idle_timeout"`
-	// Time without a request after which an HTTP connection is closed. Default: 75s for HTTP/1, and 5m for HTTP/2
-	// and HTTP/3. A connection of HTTP/3 ends up to 11s later, or after 1m without a packet.
+	// Time without a request after which an HTTP connection is closed. An HTTP/3 connection closes up to 11s later, or
+	// after 1m without a packet. Default: 75s for HTTP/1, and 5m for HTTP/2 and HTTP/3.
 	// From 1s to 24h.
 	KeepaliveTimeout time.Duration `key:"keepalive_timeout"`
-	// Time in which a client must send the whole head of a request. For the first request of HTTP/1 it begins with
-	// the connection, or after the handshake of TLS, which has 10s of its own. Default: 10s.
+	// Time within which a client must send all headers of a request. For the first HTTP/1 request, it starts when the
+	// connection opens, or when the TLS handshake ends. The handshake has its own limit of 10s. Default: 10s.
 	// From 1s to 1h.
 	HeadTimeout time.Duration `key:"head_timeout"`
-	// Clients that receive interim responses such as 103 Early Hints. `h2` selects clients of
-	// HTTP/2, because some HTTP/1 clients take a 103 for the final response.
+	// Clients that receive interim responses such as 103 Early Hints. `h2` selects only HTTP/2 clients, because some
+	// HTTP/1 clients mistake a 103 for the final response.
 	// Values: h2, all, off. Default: h2.
 	EarlyHints string `key:"early_hints"`
-	// Reaction to an HTTP/1 client that closes its sending side after a request. `abort` cancels
-	// the request, because a client that has gone sends the same FIN; `serve` sends the response.
+	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because
+	// this looks the same as a client that has left. `serve` sends the response.
 	// Values: abort, serve. Default: abort.
 	HalfClose string `key:"half_close"`
-	// Congestion control of TCP for new connections, such as `cubic`. `auto` is BBR if the kernel permits it, and otherwise
-	// the default of the host. HTTP/3 always uses NewReno.
+	// TCP congestion control for new connections, such as `cubic`. `auto` selects BBR if the kernel permits it, and
+	// otherwise the host's default. HTTP/3 always uses NewReno.
 	// Default: auto.
 	CongestionControl string `key:"congestion_control"`
 }
 
 // Route selects requests and the response to them.
 type Route struct {
-	// Name in logs, metrics and problems; routes may share one. Default: the line in logs, and the conditions elsewhere.
+	// Name of the route in logs, metrics and problems. Several routes may share one. Default: the route's line number
+	// in logs, and its conditions elsewhere.
 	Name string `key:"name"`
 	// Conditions on the request; all of them must hold. Default: every request matches.
 	Match Match `key:"match"`
 	// Filters, applied to requests in this order and to responses in reverse order.
 	Filters []Filter `key:"filters"`
-	// Time limits of requests. An omitted key has the value of the listener's `timeout`.
+	// Timeouts for requests. An omitted key takes its value from the listener's `timeout`.
 	Timeout RouteTimeout `key:"timeout"`
-	// Repetition of failed requests.
+	// When to retry failed requests.
 	Retry *Retry `key:"retry"`
 	// Pool that receives the requests. A route has one of pool, split, redirect, respond and files.
 	Pool string `key:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split map[string]int `key:"split"`
-	// Move the requests of a split to its canary in steps, or back if the canary is worse.
+	// Move the requests of a split to its canary in steps, or back if the canary performs worse.
 	Promote *Promote `key:"promote"`
 	// Redirect to another URL.
 	Redirect *Redirect `key:"redirect"`
@@ -780,27 +778,27 @@ type Pool struct {
 	Protocol string `key:"protocol"`
 	// TLS to the backends; `{}` uses the defaults. Default: no TLS.
 	TLS *ClientTLS `key:"tls"`
-	// Load-balancing algorithm. `ewma` uses the backends in turn, and avoids busy, slow and failing ones. `maglev` and `ring_hash`
-	// are consistent hashing by `hash`. `first` uses one backend at a time, for a single writer: the
-	// first healthy one of the list, with backups last. When that changes, the connections to the others close.
-	// With a check of the role `primary`, the serving backend stays while it passes.
+	// Load-balancing algorithm. `ewma` uses the backends in turn, but avoids busy, slow and failing ones. `maglev` and
+	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for a single writer: it uses only the first
+	// healthy backend in the list, with backups last. When it switches to another backend, it closes the connections to
+	// the others. If the check requires the role `primary`, the current backend stays in use as long as it passes.
 	// Values: ewma, round_robin, least_request, random, maglev, ring_hash, first. Default: ewma.
 	Balance string `key:"balance"`
-	// Key of consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
+	// Key for consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `key:"hash"`
-	// Load at which `maglev` and `ring_hash` send a key to another backend. It is a multiple of a backend's share of the
-	// requests in progress, such as `1.25x`. Default: a key always keeps its backend.
+	// Load above which `maglev` and `ring_hash` send a key to another backend. For example, with `1.25x` a backend
+	// takes at most 1.25 times its fair share of the requests in progress. Default: a key always keeps its backend.
 	// From 1x to 1000x.
 	BoundedLoad float64 `key:"bounded_load" unit:"x"`
 	// Cookie that keeps each client on the same backend. Default: no sticky sessions.
 	Sticky *Sticky `key:"sticky"`
-	// Connections to the backends.
+	// Limits and timeouts for connections to the backends.
 	Connections PoolLimits `key:"connections"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	// From 0s to 1h.
 	SlowStart time.Duration `key:"slow_start"`
-	// Minimum share of healthy backends; below it, others get requests as well. Backups come first;
-	// without backups, all backends get requests. This protects the healthy ones from overload.
+	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first;
+	// without backups, it uses all backends, healthy or not. This protects the healthy ones from overload.
 	// 0% means `off`.
 	Panic setting.Share `key:"panic"`
 	// Active health check. Default: none, and every backend counts as healthy.
@@ -809,50 +807,49 @@ type Pool struct {
 	Outlier OutlierPolicy `key:"outlier"`
 	// Backends of the pool.
 	Backends []Backend `key:"backends"`
-	// Discovery of further backends by DNS, from a file, an HTTP server or a registry.
+	// Source of additional backends: DNS, a file, an HTTP server or a registry.
 	Discover *Discovery `key:"discover"`
 	// Pool that gets the requests and connections while this one has no healthy backend. Default: none.
 	Fallback string `key:"fallback"`
-	// Send a PROXY header, as text (`v1`) or binary (`v2`), with the client's address on each connection. Requests of
-	// different clients then never share a connection. Default: no PROXY header.
+	// Send the client's address in a PROXY header on each connection. `v1` is the text format, and `v2` the binary one.
+	// Requests from different clients then never share a connection. Default: no PROXY header.
 	// Values: v1, v2.
 	ProxyProtocol string `key:"proxy_protocol"`
-	// Source address of connections and checks to the backends. Default: selected by the kernel.
+	// Source address for connections and checks to the backends. Default: selected by the kernel.
 	Bind string `key:"bind"`
 }
 
 // Service is an L4 service: packets go to the backends without a proxy in between.
 type Service struct {
 	// VIP and port of the service. It can have a range of ports, such as `192.0.2.10:30000-30100`, or port 0 for all
-	// ports that nothing else binds. Packets to these keep their port, also with `nat`.
+	// ports that nothing else binds. In both cases packets keep their destination port, even with `nat`.
 	// Required.
 	Bind string `key:"bind"`
 	// Transport protocol.
 	// Values: tcp, udp. Default: tcp.
 	Protocol string `key:"protocol"`
-	// Encapsulation of packets to backends. `gue` is UDP, `ipip` is IP in IP, and `l2` is none, for
-	// backends in the same LAN. `nat` translates addresses and ports instead: backends need no
-	// agent, see the address of a node, and reply through that node.
+	// How packets reach the backends. `gue` encapsulates them in UDP, and `ipip` in IP. `l2` sends them without
+	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need no
+	// agent, but they see a node's address instead of the client's, and reply through that node.
 	// Values: ipip, gue, l2, nat. Default: gue.
 	Forward string `key:"forward"`
-	// `client` sends all flows of a client address to one backend. Default: each flow is
-	// assigned by addresses and ports.
+	// With `client`, all flows from one client address go to the same backend. Default: each flow is assigned by its
+	// addresses and ports.
 	// Values: client.
 	Affinity string `key:"affinity"`
-	// Time after its last packet for which a client keeps its backend although the pool changes.
-	// It needs `affinity: client`.
+	// How long after its last packet a client keeps its backend, even if the pool changes. It needs `affinity: client`.
 	// From 1s to 18h. Default: 5m.
 	AffinityTimeout time.Duration `key:"affinity_timeout"`
-	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends.
-	// Default: 30s for UDP, and 2h4m for TCP, which outlasts the usual interval of keepalives.
+	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends. Default: 30s for
+	// UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
 	// From 1s to 168h.
 	IdleTimeout time.Duration `key:"idle_timeout"`
 	// Pool that receives the packets.
 	// Required.
 	Pool string `key:"pool"`
-	// Treatment of IP fragments. `drop` discards them. `hash` accepts them: all flows of a client
-	// then go to one backend, and the service must be the only one of its protocol at its
-	// address, unless all are UDP services with the same `pool` and `forward`, other than `nat`.
+	// What to do with IP fragments. `drop` discards them. `hash` accepts them, and all flows from a client then go to
+	// one backend. With `hash`, no other service of the same protocol may share the address. The exception is UDP
+	// services that all have the same `pool` and the same `forward`, which must not be `nat`.
 	// Values: drop, hash. Default: drop.
 	Fragments string `key:"fragments"`
 }
@@ -919,7 +916,7 @@ type QueryEdits struct {
 
 // L2Settings selects the networks in which nodes answer for VIPs.
 type L2Settings struct {
-	// Network interfaces in the networks of the VIPs.
+	// Network interfaces that are attached to the VIPs' networks.
 	// Required.
 	Interfaces []string `key:"interfaces"`
 }
@@ -934,15 +931,15 @@ type BGPSettings struct {
 	Peers []BGPPeer `key:"peers"`
 }
 
-// Network is a network, or a file of them.
+// Network is one network, or a file that lists networks.
 type Network struct {
 	// Network, such as `10.0.0.0/8`.
 	Prefix string `key:"network"`
-	// File with a network or an address on each line; `#` begins a comment. lbd follows its changes.
+	// File with a network or an address on each line; `#` begins a comment. lbd reads it again when it changes.
 	File string `key:"file"`
 }
 
-// BanRule bans the clients that get too many responses with some statuses.
+// BanRule bans clients that get too many responses with certain statuses.
 type BanRule struct {
 	// Statuses of the responses that count, such as 401 and 429.
 	// Required.
@@ -950,14 +947,15 @@ type BanRule struct {
 	// Number of such responses to one client that causes a ban. Each node counts separately.
 	// Required. From 1 to 1000000.
 	Responses int `key:"responses"`
-	// Time in which they count, from the first one.
+	// Time window in which the responses are counted, starting with the first one.
 	// From 1s to 1h. Default: 1m.
 	Within time.Duration `key:"within"`
 	// Duration of the ban.
 	// From 1s to 720h. Default: 10m.
 	For time.Duration `key:"for"`
-	// Largest share of the active clients that the rule may ban. Above it the site is probably at fault, so the rule lifts
-	// its recent bans and stops for 10 minutes. Fewer than 5 clients never stop it. With 100% it never stops.
+	// Largest share of the active clients that the rule may ban. If more would be banned, the site is probably at
+	// fault, so the rule lifts its recent bans and pauses for 10 minutes. It never pauses for fewer than 5 clients, or
+	// with 100%.
 	// Default: 25%.
 	MaxBanned *setting.Share `key:"max_banned"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
@@ -966,8 +964,8 @@ type BanRule struct {
 
 // StoreSettings selects an etcd cluster, version 3.4 or later.
 type StoreSettings struct {
-	// URLs of its members, such as `https://10.0.0.5:2379`. lbd uses the keys below `/cirque/NAME/`, with the
-	// name of the cluster.
+	// URLs of the etcd members, such as `https://10.0.0.5:2379`. lbd uses the keys below `/cirque/NAME/`, where NAME is
+	// the cluster's name.
 	// Required.
 	URL []string `key:"url"`
 	// PEM file with the CAs that sign the members' certificates. Default: the system's CAs.
@@ -978,22 +976,22 @@ type StoreSettings struct {
 	Key string `key:"key"`
 }
 
-// CacheDisk is a file of the HTTP cache.
+// CacheDisk is a file in which the HTTP cache stores responses.
 type CacheDisk struct {
 	// Absolute path of the file, which lbd creates. The systemd unit permits files below
 	// /var/cache/lbd; for others, add their directory to ReadWritePaths=.
 	// Required.
 	File string `key:"file"`
-	// Size of the file, which lbd reserves on the device when it starts. The index needs about 1 GiB
-	// of `memory` for 2 million responses on disks.
+	// Size of the file, which lbd reserves on the device when it starts. For every 2 million responses on disk, the
+	// index needs about 1 GiB of `memory`.
 	// Required. From 256MiB to 4TiB.
 	Size setting.Bytes `key:"size"`
-	// Time after which a read counts as a miss, and the cache asks the backend.
+	// Timeout for a read from this disk. After it, the read counts as a miss, and the cache asks the backend.
 	// From 1ms to 10s. Default: 250ms.
 	Timeout time.Duration `key:"timeout"`
 }
 
-// ACMEBinding has the credentials of an external account binding.
+// ACMEBinding holds the credentials for an external account binding.
 type ACMEBinding struct {
 	// Key identifier that the CA assigned.
 	// Required.
@@ -1003,14 +1001,15 @@ type ACMEBinding struct {
 	KeyFile string `key:"key_file"`
 }
 
-// ACMERecords selects how lbd creates and removes TXT records. If there are two ways, it uses both.
+// ACMERecords selects how lbd creates and removes TXT records. If both methods are set, it uses both.
 type ACMERecords struct {
 	// DNS server that accepts dynamic updates (RFC 2136).
 	RFC2136 *DNSUpdate `key:"rfc2136"`
-	// Program in the directory of the configuration file. lbd runs it with the arguments `add` or
-	// `remove`, the name of the record, and its value. If that name has a CNAME, it gets the target.
+	// Program that creates and removes the records. It must be in the directory of the configuration file. lbd runs it
+	// with three arguments: `add` or `remove`, the record's name, and its value. If the name is a CNAME, the program
+	// gets the CNAME's target instead.
 	Exec string `key:"exec"`
-	// Time between the creation of a record and the request to the CA, for secondary DNS servers.
+	// Delay between creating a record and asking the CA to verify it, so that secondary DNS servers can catch up.
 	// From 0s to 10m. Default: 10s.
 	Wait *time.Duration `key:"wait"`
 }
@@ -1018,41 +1017,41 @@ type ACMERecords struct {
 // ACMEOnDemand selects the domains that get a certificate on demand: those that `ask` or `domains`
 // permits.
 type ACMEOnDemand struct {
-	// URL that decides about a domain. Before each order and renewal, lbd sends a GET request with
-	// `domain=NAME` in the query. Status 2xx permits the domain, and 4xx rejects it.
+	// URL that decides whether a domain may get a certificate. Before each order and renewal, lbd sends a GET request
+	// with `domain=NAME` in the query. Status 2xx permits the domain, and 4xx rejects it.
 	Ask string `key:"ask"`
-	// Permitted domains. `*.apps.example` permits all names with one more label.
+	// Domains that may get a certificate. `*.apps.example` permits a.apps.example, but not a.b.apps.example.
 	Domains []string `key:"domains"`
-	// Largest number of new domains per hour, on all nodes together. Clients can request any name,
-	// so one client gets half of what the others leave.
+	// Maximum number of new domains per hour, on all nodes together. Because clients can request any name, a single
+	// client may use only half of what the other clients have left.
 	// From 1 to 10000. Default: 50.
 	PerHour int `key:"per_hour"`
 }
 
 // ServerTLS is the TLS side of an https or tls listener.
 type ServerTLS struct {
-	// Certificates, selected by the server name (SNI). Clients without SNI get the first. They are
-	// required, unless a Go program supplies them.
+	// Certificates, selected by the server name (SNI). Clients without SNI get the first. This key is required, unless
+	// a Go program supplies the certificates.
 	Certificates []CertificateFiles `key:"certificates"`
 	// PEM file with CAs for client certificates. Clients must present a certificate that one of
 	// them signed.
 	ClientCA string `key:"client_ca"`
-	// With `optional`, clients without a certificate are served too. One that is presented must still be valid.
+	// Whether clients must present a certificate. With `optional`, clients without one are served too, but a
+	// certificate that is presented must still be valid.
 	// Values: required, optional. Default: required.
 	ClientAuth string `key:"client_auth"`
-	// File with revocation lists of the CAs in `client_ca`, in PEM or DER. When it changes, the connections of
-	// revoked certificates are closed.
+	// File with the revocation lists of the CAs in `client_ca`, in PEM or DER. When it changes, lbd closes the
+	// connections that use revoked certificates.
 	ClientCRL string `key:"client_crl"`
-	// Reject handshakes for a server name (SNI) that no certificate has. A client without SNI then needs a
-	// certificate for the IP address.
+	// Reject handshakes whose server name (SNI) matches no certificate. A client without SNI is then accepted only if
+	// the listener has a certificate for its own IP address.
 	StrictSNI bool `key:"strict_sni"`
 	// Oldest TLS version that clients can use.
 	// Values: 1.2, 1.3. Default: 1.2.
 	MinVersion string `key:"min_version"`
-	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`.
-	// Clients that offer only others are rejected. With `postgresql`, the listener also accepts the
-	// negotiation of PostgreSQL before the handshake, and its cancel requests.
-	// Default: no protocol is negotiated.
+	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`. Clients that offer only
+	// other protocols are rejected. With `postgresql`, the listener also accepts PostgreSQL's TLS negotiation before
+	// the handshake, and its cancel requests. Default: no protocol is negotiated.
 	ALPN []string `key:"alpn"`
 	// GetCertificate supplies certificates as in tls.Config, so that the listener needs no Certificates. It runs in the
 	// workers, and has the rules of l7.Filter.Certificate.
@@ -1061,34 +1060,34 @@ type ServerTLS struct {
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// Time from the end of the request to the response headers, for the last attempt. If the key is
-	// omitted, a POST that is not retried and a request for an event stream can take 10m.
+	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, a
+	// POST that is not retried and a request for an event stream can take 10m.
 	// From 1ms to 24h. Default: 60s.
 	Request time.Duration `key:"request"`
-	// Time to the response headers while a retry is still possible. `retry.on` must contain
+	// Time until the response headers arrive, in an attempt that can still be retried. `retry.on` must contain
 	// `timeout`. Default: same as `request`.
 	// From 1ms to 24h.
 	Attempt time.Duration `key:"attempt"`
-	// Time without data inside a request or response body. If the key is omitted, a response of
-	// unknown length, such as an event stream, can be silent for 10m.
+	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
+	// stream, can pause for 10m.
 	// From 1ms to 24h. Default: 30s.
 	Idle time.Duration `key:"idle"`
-	// Time without data in a WebSocket or other upgraded connection, and in a gRPC stream.
+	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
 	// From 1s to 720h. Default: 1h.
 	Tunnel time.Duration `key:"tunnel"`
-	// Time from the request headers to the end of the response, with all attempts. Upgraded
-	// connections have no such limit.
+	// Time from the request headers to the end of the response, including all attempts. Upgraded connections have no
+	// such limit.
 	// From 1ms to 720h. Default: 24h.
 	Total time.Duration `key:"total"`
 }
 
-// QUIC configures the handshakes of HTTP/3.
+// QUIC configures HTTP/3 handshakes.
 type QUIC struct {
-	// Serve GET, HEAD and OPTIONS of returning clients one round trip earlier (0-RTT). An attacker can
+	// Serve GET, HEAD and OPTIONS requests from returning clients one round trip earlier (0-RTT). An attacker can
 	// replay such a request, so backends get it with `Early-Data: 1`, and may respond with 425.
 	EarlyData bool `key:"early_data"`
-	// When new clients must prove their address, which takes one round trip. `auto`: while a thread has
-	// 512 unfinished handshakes.
+	// When new clients must prove their address, which costs one round trip. With `auto`, they must do so while a
+	// thread has 512 unfinished handshakes.
 	// Values: auto, always. Default: auto.
 	Retry string `key:"retry"`
 }
@@ -1100,67 +1099,67 @@ type ProxyProtocol struct {
 	From []string `key:"from"`
 }
 
-// Match is a conjunction; an empty field matches all requests.
+// Match is a set of conditions that must all hold. An empty field matches all requests.
 type Match struct {
 	// Names of listeners, one of which must receive the request.
 	Listener []string `key:"listener"`
-	// Networks, one of which must contain the address of the client. Behind a proxy in `trusted`, it
-	// is the address that the proxy reports. `{ file: office.lst }` stands for the networks in a file.
+	// Networks, one of which must contain the client's address. Behind a proxy in `trusted`, this is the address that
+	// the proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `key:"client"`
-	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example.
-	// `shop.*` matches all names that begin so, and `~REGEX` is a regular expression (RE2) for the name in lower case.
+	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example
+	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
+	// matched against the name in lower case.
 	Host []string `key:"host"`
-	// Server names as in `host`, one of which the client must have sent in the TLS handshake. Connections without one
-	// match none.
+	// Server names, one of which the client must have sent in the TLS handshake. They are written as in `host`. A
+	// connection without a server name never matches.
 	SNI []string `key:"sni"`
-	// Path prefix, which ends at a slash: `/api` matches /api/x, not /apix. `=/x` matches the exact
-	// path, and `~REGEX` a regular expression (RE2). Of a list, one must match.
+	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
+	// is a regular expression (RE2). In a list, any one entry must match.
 	Path []string `key:"path"`
 	// Request methods, one of which the request must have.
 	Method []string `key:"method"`
-	// Request headers, all of which must match. Each has its exact value, `~REGEX`, a list of these
-	// of which one must match, `true` (present) or `false` (absent).
+	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
+	// alternatives, `true` (present) or `false` (absent).
 	Header map[string]Values `key:"header"`
-	// Query parameters, with values as in `header`. They are compared without escapes.
+	// Query parameters, with values as in `header`. They are unescaped before the comparison.
 	Query map[string]Values `key:"query"`
 	// Cookies, with values as in `header`.
 	Cookie map[string]Values `key:"cookie"`
-	// Conditions of requests that do not match. Only a request that meets all keys of an entry is excluded; of a
-	// list, one entry suffices.
+	// Conditions that exclude requests from the match. A request is excluded if it meets all keys of any one entry.
 	Not []Conditions `key:"not"`
 }
 
 // Retry selects the requests that are sent again.
 type Retry struct {
-	// Maximum number of attempts, with the first. Attempts that no backend processed don't count.
+	// Maximum number of attempts, including the first. Attempts that no backend processed do not count.
 	// From 1 to 10. Default: 2.
 	Attempts int `key:"attempts"`
-	// Failures after which a request is sent again. `connect`: no connection to the backend.
-	// `reset`: the connection closed before the response. `refused`: the backend did not process
-	// the request. `timeout`: the attempt exceeded `timeout.attempt`.
+	// Failures after which a request is retried. `connect` means that no connection to the backend could be opened.
+	// `reset` means that the connection closed before the response. `refused` means that the backend did not process
+	// the request. `timeout` means that the attempt exceeded `timeout.attempt`.
 	// Values: connect, reset, refused, timeout. Default: connect,reset,refused,timeout.
 	On []string `key:"on"`
-	// Status codes after which a request goes to another backend, such as `503` or `"502-504"`. Its method must be
-	// in `methods`. The client gets the response of the last attempt. Default: none.
+	// Status codes after which a request is retried on another backend, such as `503` or `"502-504"`. The request's
+	// method must be in `methods`. The client gets the response of the last attempt. Default: none.
 	Status string `key:"status"`
-	// Methods of requests that two backends can receive. List only idempotent ones. Requests of
-	// other methods are repeated only if no backend can have processed them.
+	// Methods that are safe to send to a second backend. List only idempotent ones. Requests with other methods are
+	// retried only if no backend can have processed them.
 	// Default: GET,HEAD,OPTIONS,PUT,DELETE.
 	Methods []string `key:"methods"`
-	// Maximum share of retries among the requests to the pool in 10 s. Ten are always possible.
+	// Maximum share of the pool's requests that may be retries, measured over 10 s. Ten retries are always allowed.
 	// Default: 20%.
 	Budget *setting.Share `key:"budget"`
 }
 
 // Promote moves the requests of a split from the stable pool to the canary in steps.
 type Promote struct {
-	// Pool of the split that has the new release. Default: the one with the lower weight.
+	// Pool in the split that runs the new release. Default: the one with the lower weight.
 	Canary string `key:"canary"`
-	// Name of the release in the canary. A new name restarts the steps. Without a name, a change of the
+	// Name of the release that the canary runs. Changing it restarts the steps. Without a name, a change to the
 	// canary's `backends` or `discover` restarts them.
 	Release string `key:"release"`
-	// Shares of the canary between its weight in the split and 100%. Those that are not above
-	// this weight are skipped.
+	// Shares of the requests that the canary gets, step by step, on its way to 100%. It starts at its weight in the
+	// split, and skips steps that are not above that.
 	// Default: 10%,25%,50%.
 	Steps []setting.Share `key:"steps"`
 	// Minimum duration of a step.
@@ -1172,8 +1171,8 @@ type Promote struct {
 	// Percentage points by which the canary's share of failed requests may exceed the stable pool's.
 	// Default: +1%.
 	Errors *setting.Share `key:"errors"`
-	// Factor by which the canary's latency may exceed the stable pool's. It applies to the median and
-	// to the 95th percentile of the time to the response headers.
+	// Factor by which the canary's latency may exceed the stable pool's. It applies to both the median and the 95th
+	// percentile of the time until the response headers arrive.
 	// From 1x to 1000x. Default: 1.2x.
 	Latency float64 `key:"latency" unit:"x"`
 }
@@ -1192,26 +1191,27 @@ type Redirect struct {
 	// Path of the new URL, optionally with a query and a fragment. It can have placeholders, such as `{1}` for the first
 	// group of the route's pattern. Default: unchanged.
 	Path string `key:"path"`
-	// Whether the new URL has the query of the request. Default: `drop` with `path`, and `keep` without.
+	// Whether the new URL keeps the request's query. Default: `drop` with `path`, and `keep` without.
 	// Values: keep, drop.
 	Query string `key:"query"`
-	// The new URL has the path of the request with one slash for each run of them. Alone, it makes the route match only
-	// paths with `//`.
+	// Redirect to the request's path with repeated slashes merged, such as /a/b for /a//b. If this is the redirect's
+	// only change, the route matches only paths with `//`.
 	MergeSlashes bool `key:"merge_slashes"`
 }
 
 // Respond is a fixed response.
 type Respond struct {
-	// Status code. With 444, as in nginx, the client gets no response: lbd closes its connection, or resets the
-	// stream of HTTP/2 and HTTP/3.
+	// Status code. With 444, as in nginx, the client gets no response: lbd closes the connection, or resets the HTTP/2
+	// or HTTP/3 stream.
 	// From 200 to 599. Default: 200.
 	Status int `key:"status"`
-	// Response body, sent as it stands. A response has at most one of body, text and file.
+	// Response body, sent exactly as written. A response has at most one of body, text and file.
 	Body string `key:"body"`
-	// Response body with placeholders, such as `{client}`. A client chooses their values, so the type is always text/plain.
+	// Response body with placeholders, such as `{client}`. Clients control their values, so the content type is always
+	// text/plain.
 	Text string `key:"text"`
-	// File with the response body, of at most 1 MiB. The end of its name selects the type, unless `headers` has one.
-	// The response has an ETag. A changed file applies at once.
+	// File with the response body, up to 1 MiB. Its extension selects the content type, unless `headers` sets one. The
+	// response has an ETag. Changes to the file take effect at once.
 	File string `key:"file"`
 	// Response headers.
 	Headers map[string]string `key:"headers"`
@@ -1219,14 +1219,15 @@ type Respond struct {
 
 // Folder is the action of a route that serves files.
 type Folder struct {
-	// Absolute path of the folder. It stands for the prefix in `match.path`: with `/static`, a request for /static/a.css
-	// gets a.css in this folder. Each node needs its own copy, which `workers.user` can read.
+	// Absolute path of the folder. It replaces the prefix in `match.path`: with the prefix `/static`, a request for
+	// /static/a.css gets a.css in this folder. Each node needs its own copy, which `workers.user` must be able to read.
 	// Required.
 	Root string `key:"root"`
-	// File that a request for a folder gets. lbd never lists a folder.
+	// File to serve when a request names a folder. lbd never lists a folder's contents.
 	// Default: index.html.
 	Index string `key:"index"`
-	// File below `root` that replaces missing ones, for a single-page application. Default: they get a 404.
+	// File below `root` to serve in place of missing files, for a single-page application. Default: missing files get a
+	// 404.
 	Fallback string `key:"fallback"`
 }
 
@@ -1234,8 +1235,8 @@ type Folder struct {
 type ClientTLS struct {
 	// PEM file with the CAs that sign the backends' certificates. Default: the system's CAs.
 	CA string `key:"ca"`
-	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` is the host of each
-	// request. Default: the host of the backend.
+	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` uses the host of each
+	// request. Default: the backend's host name.
 	ServerName string `key:"server_name"`
 	// PEM file with the client certificate that the proxy presents.
 	Cert string `key:"cert"`
@@ -1249,16 +1250,16 @@ type ClientTLS struct {
 type HashKey struct {
 	// Request header whose value selects the backend.
 	Header string `key:"header"`
-	// Cookie whose value selects the backend. The first request of a client lacks it, so the second
-	// one may go to another backend; `sticky` prevents this.
+	// Cookie whose value selects the backend. A client's first request lacks the cookie, so its second request may go
+	// to a different backend; `sticky` prevents this.
 	Cookie string `key:"cookie"`
 	// Select the backend by the client's address.
 	Client bool `key:"client"`
 	// Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`.
-	// Requests without any of its values are spread at random.
+	// Requests in which all placeholders are empty are spread at random.
 	Key string `key:"key"`
-	// Regular expression (RE2) with one group, which selects the part of the value that counts. A value
-	// in which it does not match counts as a whole.
+	// Regular expression (RE2) with one group, which selects the part of the value to hash. If it does not match, the
+	// whole value is hashed.
 	Regex string `key:"regex"`
 }
 
@@ -1271,33 +1272,34 @@ type Sticky struct {
 	// Time without a request after which a session ends. Default: until the browser closes.
 	// From 1m to 720h.
 	MaxAge time.Duration `key:"max_age"`
-	// Time for which a draining backend keeps its sessions. Then their clients get other backends,
-	// and `drain.timeout` begins for the requests in progress.
+	// How long a draining backend keeps its sessions. After that, their clients move to other backends, and
+	// `drain.timeout` starts for the requests in progress.
 	// From 0s to 24h. Default: 15s.
 	DrainTimeout *time.Duration `key:"drain_timeout"`
 }
 
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
-	// Maximum number of open connections per backend, from all worker processes of a node. With `http2` and `grpc`,
-	// each thread can open at least one. If the key is omitted, the default applies to each process, and tunnels, TCP
-	// connections and responses of unknown length, such as event streams, do not count.
+	// Maximum number of open connections per backend, summed over all worker processes of a node. With `http2` and
+	// `grpc`, each thread can always open one. If you omit the key, the limit is looser: the default applies to each
+	// process separately, and does not count tunnels, TCP connections or responses of unknown length, such as event
+	// streams.
 	// From 1 to 1000000. Default: 1024.
 	PerBackend int `key:"per_backend"`
-	// Time that a request waits when a limit is reached; then it gets a 503. Requests also wait for a backend to return
-	// during this much of an outage.
+	// How long a request waits when a limit is reached, before it gets a 503. When an outage begins, requests also wait
+	// for a backend to return, until the outage has lasted this long.
 	// From 0s to 5m. Default: 10s.
 	Wait *time.Duration `key:"wait"`
-	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
+	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
 	// From 0 to 1000000.
 	Requests int `key:"requests"`
-	// Find a limit of concurrent requests while the backends are overloaded. The rest then wait in lbd, and regular visitors
-	// go first. `requests` and `per_backend` replace it.
+	// Limit concurrent requests automatically while the backends are overloaded. Excess requests then wait in lbd,
+	// where regular visitors go first. Setting `requests` or `per_backend` replaces this limit.
 	Adaptive bool `key:"adaptive"`
 	// Maximum number of idle connections per backend and worker process.
 	// From 0 to 100000. Default: 1024.
 	Idle *int `key:"idle"`
-	// Idle connections per backend and worker process that are opened in advance.
+	// Number of idle connections to open in advance, per backend and worker process.
 	// From 0 to 1000.
 	MinIdle int `key:"min_idle"`
 	// Time after which an idle connection is closed. A shorter time that a backend announces
@@ -1307,32 +1309,34 @@ type PoolLimits struct {
 	// Age after which a connection gets no new requests, shortened at random by up to 10 %.
 	// From 1s to 24h. Default: 5m.
 	MaxAge time.Duration `key:"max_age"`
-	// Time to open a connection, with the TLS handshake.
+	// Timeout for opening a connection, including the TLS handshake.
 	// From 1ms to 5m. Default: 2s.
 	ConnectTimeout time.Duration `key:"connect_timeout"`
 }
 
 // Check is an active health check.
 type Check struct {
-	// Path of an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis and func.
+	// Path to request in an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis
+	// and func.
 	HTTP string `key:"http"`
 	// Check that the backend accepts a TCP connection.
 	TCP bool `key:"tcp"`
-	// Send a datagram, which is empty without `send`. "Port unreachable" fails the check; no reply fails it only with `receive`.
+	// Check the backend with a UDP datagram, which is empty unless `send` is set. An ICMP "port unreachable" fails the
+	// check. A missing reply fails it only if `receive` is set.
 	UDP bool `key:"udp"`
-	// Name for a DNS query by UDP, which must get the response code NOERROR.
+	// Name to look up in a DNS check over UDP. The response code must be NOERROR.
 	DNS string `key:"dns"`
-	// Service name of a gRPC health check; "" is the whole server.
+	// Service name for a gRPC health check; "" checks the whole server.
 	GRPC *string `key:"grpc"`
-	// Sign in to MySQL or MariaDB.
+	// Log in to MySQL or MariaDB.
 	MySQL *MySQLCheck `key:"mysql"`
-	// Sign in to PostgreSQL.
+	// Log in to PostgreSQL.
 	Postgres *PostgresCheck `key:"postgres"`
 	// Send PING to Redis or Valkey.
 	Redis *RedisCheck `key:"redis"`
 	// Func is your own check, in place of HTTP, TCP and the other kinds.
 	Func CheckFunc `key:"func"`
-	// Status codes of a healthy backend, for `http`.
+	// Status codes that count as healthy, for `http`.
 	// Default: 200-299.
 	Expect string `key:"expect"`
 	// Request method, for `http`.
@@ -1343,22 +1347,23 @@ type Check struct {
 	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"` it is also the
 	// server name, for all checks with TLS. Default: the backend's name or address.
 	Host string `key:"host"`
-	// Further headers of the request, for `http` and `grpc`. Diffs and reports do not show their values.
+	// Additional request headers, for `http` and `grpc`. Diffs and reports do not show their values.
 	Headers map[string]string `key:"headers"`
-	// Text to send after the connection is open, for `tcp`; or as the datagram of `udp`.
+	// Text to send once a `tcp` check has connected, or in the datagram of a `udp` check.
 	Send string `key:"send"`
-	// Text that the first 64 KiB of the reply must contain, for `tcp`; or its first 1200 bytes, for `udp`.
+	// Text that the reply must contain, in its first 64 KiB for `tcp` or its first 1200 bytes for `udp`.
 	Receive string `key:"receive"`
-	// Dialogue in place of `send` and `receive`, for `tcp`. Each step sends first, and then receives. `udp` can have one step.
+	// Dialogue in place of `send` and `receive`, for `tcp`. Each step first sends and then receives. A `udp` check can
+	// have only one step.
 	Steps []CheckStep `key:"steps"`
-	// Port that is checked. At another port than that of the backend, the pool's `protocol`, `tls`
-	// and `proxy_protocol` do not apply. Default: the port of the backend.
+	// Port to check. If it differs from the backend's port, the pool's `protocol`, `tls` and `proxy_protocol` do not
+	// apply to the check. Default: the backend's port.
 	// From 1 to 65535.
 	Port int `key:"port"`
-	// IP address that is checked. Default: the address of the backend.
+	// IP address to check. Default: the backend's address.
 	Address string `key:"address"`
-	// Use TLS for the check of a pool without `tls`, or of another port. The certificate is verified only
-	// if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
+	// Use TLS for the check, even if the pool has no `tls` or the check uses another port. The certificate is verified
+	// only if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
 	TLS bool `key:"tls"`
 	// Fail the check if the backend's certificate expires within this time.
 	// From 1m to 720h.
@@ -1366,11 +1371,12 @@ type Check struct {
 	// Time between two checks of a backend, with 10 % jitter.
 	// From 100ms to 1h. Default: 2s.
 	Interval time.Duration `key:"interval"`
-	// Time between two checks while the results contradict the backend's state. Default: a
+	// Time between two checks while a backend is changing state, such as after its first failed check. Default: a
 	// quarter of `interval`, at least 100ms.
 	// From 100ms to 1h.
 	Fast time.Duration `key:"fast"`
-	// Time after which a check without a result fails. A backend that has accepted the connection then counts as busy.
+	// Time after which a check without a result fails. If the backend had accepted the connection, it counts as busy
+	// instead of down.
 	// From 10ms to 1m. Default: 1s.
 	Timeout time.Duration `key:"timeout"`
 	// Successful checks in a row after which a backend is healthy.
@@ -1379,77 +1385,78 @@ type Check struct {
 	// Failed checks in a row after which a backend is unhealthy.
 	// From 1 to 100. Default: 3.
 	Fall int `key:"fall"`
-	// Treatment of the open connections and requests of a backend that is down; a busy one keeps them.
-	// `keep`: they continue. `close`: the proxy or the service ends them, so that clients connect to another backend.
+	// What happens to open connections and requests when a backend goes down. With `keep`, they continue. With `close`,
+	// lbd ends them, so that clients connect to another backend. A backend that is only busy always keeps them.
 	// Values: keep, close. Default: keep.
 	Down string `key:"down"`
 }
 
-// OutlierPolicy ejects backends by the results of requests.
+// OutlierPolicy decides when a backend is ejected because its requests fail.
 type OutlierPolicy struct {
-	// Failed requests (5xx, resets and timeouts) before an ejection, at least. With `max_ejected: 100%`, that many
-	// in a row eject a backend, and failed connections count too.
+	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. With `max_ejected:
+	// 100%`, this many failures in a row always eject it, and failed connections count too.
 	// From 1 to 10000. Default: 5.
 	Consecutive5xx int `key:"consecutive_5xx"`
 	// Time after which an ejected backend gets trial requests. It returns when three in a row succeed.
 	// From 1s to 24h. Default: 15s.
 	Eject time.Duration `key:"eject"`
-	// Maximum share of backends that are ejected at the same time, but at least one of several. With `100%`, a backend
-	// is not compared with the others, so a whole pool can give way to its backups, its fallback or another pool of a split.
+	// Maximum share of backends that can be ejected at the same time. A pool with several backends can always eject
+	// one. With `100%`, backends are not compared with each other, so all of them can be ejected. Traffic then moves to
+	// the backups, the fallback or another pool of a split.
 	// 0% means `off`. Default: 50%.
 	MaxEjected *setting.Share `key:"max_ejected"`
 }
 
 // Backend is one server of a pool.
 type Backend struct {
-	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`. A host name
-	// with a port, such as `db1:5432`, is resolved as the host resolves it, every 5 s.
+	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`. It can also be a host name
+	// with a port, such as `db1:5432`, which lbd resolves every 5 s with the host's resolver configuration.
 	// Required.
 	Address string `key:"address"`
-	// Share of requests, relative to the other backends. 0: no new requests.
+	// Share of requests, relative to the other backends. With 0, the backend gets no new requests.
 	// From 0 to 1000. Default: 1.
 	Weight *int `key:"weight"`
 	// Send requests to this backend only if no other is healthy. Backups share the requests, except
 	// with `balance: first`.
 	Backup bool `key:"backup"`
-	// Port at which this backend is checked. Default: `check.port` of the pool.
+	// Port at which this backend is checked. Default: the pool's `check.port`.
 	// From 1 to 65535.
 	CheckPort int `key:"check_port"`
-	// IP address at which this backend is checked. Default: `check.address` of the pool.
+	// IP address at which this backend is checked. Default: the pool's `check.address`.
 	CheckAddress string `key:"check_address"`
 }
 
-// Discovery finds backends of a pool besides those that it lists, in exactly one source.
+// Discovery finds backends for a pool, in addition to those that the pool lists. It has exactly one source.
 type Discovery struct {
-	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again
-	// at least every 10 s. Without `servers`, it is resolved as the host resolves it.
+	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again at least every 10 s.
+	// Without `servers`, lbd uses the host's resolver configuration.
 	DNS string `key:"dns"`
-	// Name of SRV records, which give ports, weights and priorities. Targets with a worse
-	// priority are backups.
+	// Name of SRV records, which give ports, weights and priorities. Targets that do not have the best priority are
+	// backups.
 	SRV string `key:"srv"`
-	// File with a list of backends, as under `backends`. It is read again after each change.
+	// File with a list of backends, in the same form as `backends`. lbd reads it again after each change.
 	File string `key:"file"`
-	// URL of a list of backends, in JSON or YAML as under `backends`. It is requested every 5 s. The
-	// last list applies while the server sends none. The status and logs show the URL, so it must not
-	// have a secret.
+	// URL that returns a list of backends, as JSON or YAML in the same form as `backends`. lbd requests it every 5 s,
+	// and keeps the last list while the server returns none. The status and logs show the URL, so it must not contain a
+	// secret.
 	HTTP string `key:"http"`
 	// Service in Consul. Its instances are backends unless one of their checks is critical.
 	Consul *ConsulService `key:"consul"`
-	// Keys in etcd with a prefix. Each value is an address, or backends as under `backends`.
+	// Keys in etcd that share a prefix. Each value is an address, or a list in the same form as `backends`.
 	Etcd *EtcdKeys `key:"etcd"`
-	// Service in Kubernetes. Its ready endpoints are backends, and those that terminate are backups. The
-	// token needs the permission to list and watch `endpointslices`.
+	// Service in Kubernetes. Its ready endpoints are backends, and terminating endpoints are backups. The token needs
+	// permission to list and watch `endpointslices`.
 	Kubernetes *KubernetesService `key:"kubernetes"`
-	// Containers of Docker with a label, while they run and are not unhealthy.
+	// Docker containers with a label. They are backends while they are running and not unhealthy.
 	Docker *DockerContainers `key:"docker"`
 	// Func is your own source, in place of DNS, File and the others.
 	Func DiscoverFunc `key:"func"`
-	// DNS servers. Default: those of /etc/resolv.conf.
+	// DNS servers for `dns` and `srv`. Default: the servers in /etc/resolv.conf.
 	Servers []string `key:"servers"`
-	// URL of the API of `consul`, `etcd`, `kubernetes` or `docker`, also `unix:/PATH`. With several, the
-	// next one is used when one fails. Default: the API on this host, or that of the pod's cluster.
+	// API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`. If you list several, lbd moves to the
+	// next when one fails. Default: the API on this host, or the API of the pod's cluster.
 	URL []string `key:"url"`
-	// File with the token for the API or the server of `http`. For `etcd`, it has `USER:PASSWORD`.
+	// File with the token for the API, or for the `http` server. For `etcd`, it contains `USER:PASSWORD`.
 	TokenFile string `key:"token_file"`
 	// PEM file with the CAs that sign the server's certificate. Default: the system's CAs.
 	CA string `key:"ca"`
@@ -1471,7 +1478,7 @@ type Replacement struct {
 
 // BGPPeer is a router.
 type BGPPeer struct {
-	// IP address of the router. lbd connects to its port 179, and listens on no port itself.
+	// IP address of the router. lbd connects to port 179 on the router, and does not listen for BGP itself.
 	Address string `key:"address"`
 	// Interface with a link to the router, instead of `address` (unnumbered BGP). lbd finds the link-local
 	// IPv6 address of the router, and announces IPv4 VIPs with an IPv6 next hop (RFC 8950).
@@ -1479,25 +1486,25 @@ type BGPPeer struct {
 	// AS number of the router.
 	// Required. From 1 to 4294967294.
 	AS uint32 `key:"as"`
-	// File with the password of the session (TCP MD5, RFC 2385), which the router has as well.
+	// File with the session's password (TCP MD5, RFC 2385). The router needs the same password.
 	PasswordFile string `key:"password_file"`
-	// Detect failures within 1.5 s by BFD, which the router must support. Without it, a router
-	// sends traffic to a dead node for up to 90 s.
+	// Detect failures within 1.5 s with BFD, which the router must support. Without it, a router sends traffic to a
+	// dead node for up to 90 s.
 	BFD bool `key:"bfd"`
 	// Time between two BFD packets. The router may ask for a longer one.
 	// From 50ms to 5s. Default: 300ms.
 	BFDInterval time.Duration `key:"bfd_interval"`
-	// Intervals without a BFD packet after which the router removes the routes. They survive a pause of the
-	// supervisor that is one interval shorter.
+	// Number of intervals without a BFD packet after which the router removes the routes. The supervisor can pause for
+	// one interval less than this without losing them.
 	// From 2 to 255. Default: 5.
 	BFDMultiplier int `key:"bfd_multiplier"`
-	// Communities of the routes, such as `65000:100` or `65000:1:2`.
+	// BGP communities to attach to the routes, such as `65000:100` or `65000:1:2`.
 	Communities []string `key:"communities"`
 	// Set this if the router is more than one hop away.
 	Multihop bool `key:"multihop"`
-	// Address of this node for the session. Default: selected by the kernel.
+	// Source address of this node in the session. Default: selected by the kernel.
 	Source string `key:"source"`
-	// VIPs that this router gets, as addresses or networks. Default: all.
+	// VIPs to announce to this router, as addresses or networks. Default: all.
 	VIPs []string `key:"vips"`
 }
 
@@ -1510,7 +1517,7 @@ type DNSUpdate struct {
 	Key string `key:"key"`
 	// File with the secret of the TSIG key, in base64.
 	KeyFile string `key:"key_file"`
-	// Algorithm of the TSIG key. Default: the first one for which the server has the key, except `hmac-md5`.
+	// Algorithm of the TSIG key. Default: the first of these that the server accepts for the key, except `hmac-md5`.
 	// Values: hmac-sha256, hmac-sha512, hmac-sha384, hmac-sha224, hmac-sha1, hmac-md5.
 	Algorithm string `key:"algorithm"`
 }
@@ -1522,34 +1529,35 @@ type CertificateFiles struct {
 	Cert string `key:"cert"`
 	// PEM file with the private key of the certificate. Default: the key is in `cert`.
 	Key string `key:"key"`
-	// Directory of certificates, instead of `cert` and `key`. The key of a.pem is in a.key, a.pem.key or the file itself.
-	// A subdirectory can have fullchain.pem and privkey.pem. lbd follows new and removed files.
+	// Directory of certificates, instead of `cert` and `key`. The key for a.pem is in a.key, a.pem.key or a.pem itself.
+	// A subdirectory can hold fullchain.pem and privkey.pem. lbd notices when files are added or removed.
 	Directory string `key:"directory"`
 	// Domains and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`.
 	// Until it is issued, clients get a self-signed certificate.
 	ACME []string `key:"acme"`
 }
 
-// Conditions are those that a request can meet on any listener.
+// Conditions are the parts of a Match that do not depend on the listener.
 type Conditions struct {
-	// Networks, one of which must contain the address of the client. Behind a proxy in `trusted`, it
-	// is the address that the proxy reports. `{ file: office.lst }` stands for the networks in a file.
+	// Networks, one of which must contain the client's address. Behind a proxy in `trusted`, this is the address that
+	// the proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `key:"client"`
-	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example.
-	// `shop.*` matches all names that begin so, and `~REGEX` is a regular expression (RE2) for the name in lower case.
+	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example
+	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
+	// matched against the name in lower case.
 	Host []string `key:"host"`
-	// Server names as in `host`, one of which the client must have sent in the TLS handshake. Connections without one
-	// match none.
+	// Server names, one of which the client must have sent in the TLS handshake. They are written as in `host`. A
+	// connection without a server name never matches.
 	SNI []string `key:"sni"`
-	// Path prefix, which ends at a slash: `/api` matches /api/x, not /apix. `=/x` matches the exact
-	// path, and `~REGEX` a regular expression (RE2). Of a list, one must match.
+	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
+	// is a regular expression (RE2). In a list, any one entry must match.
 	Path []string `key:"path"`
 	// Request methods, one of which the request must have.
 	Method []string `key:"method"`
-	// Request headers, all of which must match. Each has its exact value, `~REGEX`, a list of these
-	// of which one must match, `true` (present) or `false` (absent).
+	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
+	// alternatives, `true` (present) or `false` (absent).
 	Header map[string]Values `key:"header"`
-	// Query parameters, with values as in `header`. They are compared without escapes.
+	// Query parameters, with values as in `header`. They are unescaped before the comparison.
 	Query map[string]Values `key:"query"`
 	// Cookies, with values as in `header`.
 	Cookie map[string]Values `key:"cookie"`
@@ -1557,37 +1565,38 @@ type Conditions struct {
 
 // MySQLCheck is a check of MySQL or MariaDB.
 type MySQLCheck struct {
-	// User that signs in. It needs no privileges.
+	// User to log in as. It needs no privileges.
 	// Required.
 	User string `key:"user"`
 	// Password of the user. Default: none.
 	Password string `key:"password"`
-	// Role of a healthy backend. A replica has `read_only` on.
+	// Role that a healthy backend must have. A server counts as a replica if `read_only` is on.
 	// Values: any, primary, replica. Default: any.
 	Role string `key:"role"`
 }
 
 // PostgresCheck is a check of PostgreSQL.
 type PostgresCheck struct {
-	// User that signs in. It needs no privileges.
+	// User to log in as. It needs no privileges.
 	// Required.
 	User string `key:"user"`
-	// Password of the user. Default: none; with the role `any`, a server that requests one is healthy.
+	// Password of the user. If it is not set and the role is `any`, a server that asks for a password counts as
+	// healthy. Default: none.
 	Password string `key:"password"`
 	// Database to connect to.
 	// Default: postgres.
 	Database string `key:"database"`
-	// Role of a healthy backend. A replica is in recovery.
+	// Role that a healthy backend must have. A server counts as a replica while it is in recovery.
 	// Values: any, primary, replica. Default: any.
 	Role string `key:"role"`
 }
 
 // RedisCheck is a check of Redis or Valkey.
 type RedisCheck struct {
-	// Role of a healthy backend, as INFO reports it.
+	// Role that a healthy backend must have, as INFO reports it.
 	// Values: any, primary, replica. Default: any.
 	Role string `key:"role"`
-	// User that signs in with `password`. Default: the default user.
+	// User to log in as, with `password`. Default: the default user.
 	User string `key:"user"`
 	// Password for AUTH. Default: none.
 	Password string `key:"password"`
@@ -1599,9 +1608,9 @@ type CheckStep struct {
 	Send string `key:"send"`
 	// Bytes to send, as pairs of hexadecimal digits. Spaces are ignored.
 	SendHex string `key:"send_hex"`
-	// Text that must follow within 64 KiB after the previous match.
+	// Text that must arrive within 64 KiB after the previous match.
 	Receive string `key:"receive"`
-	// Bytes that must follow, written like `send_hex`.
+	// Bytes that must arrive, written like `send_hex`.
 	ReceiveHex string `key:"receive_hex"`
 }
 
@@ -1630,12 +1639,11 @@ type KubernetesService struct {
 	Service string `key:"service"`
 	// Namespace of the service. Default: the namespace of lbd's pod, or `default`.
 	Namespace string `key:"namespace"`
-	// Name of the port, or its number at the pods. Default: the only TCP port, or for UDP services the only
-	// UDP port.
+	// Name of the port, or its number on the pods. Default: the only TCP port, or for UDP services the only UDP port.
 	Port string `key:"port"`
 }
 
-// DockerContainers selects containers of Docker.
+// DockerContainers selects Docker containers.
 type DockerContainers struct {
 	// Label of the containers, with or without a value.
 	// Required.

@@ -1,8 +1,7 @@
 package config
 
-// The codes of errors in a document, which never change: LB10xx for its text and values,
-// LB11xx for routes, LB12xx for listeners, LB13xx for pools, LB14xx for the node, LB15xx for
-// the contents of files, and LB16xx for services.
+// Error codes, which never change. LB10xx is for the text and its values, LB11xx for routes, LB12xx for listeners,
+// LB13xx for pools, LB14xx for the node, LB15xx for the contents of files, and LB16xx for services.
 const (
 	CodeSyntax     = "LB1001"
 	CodeTooLarge   = "LB1002"

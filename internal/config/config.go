@@ -7,12 +7,13 @@
 //		fmt.Println(change)
 //	}
 //
-// A key is declared once, as a field whose tags give its name, default and range, and whose comment is its
-// reference. SetBackend and its siblings edit the text in place, so comments survive. Schema describes the
-// language to editors.
+// Each key is declared once, as a struct field. The field's tags give the key's name, default and range, and its
+// comment is the key's entry in the reference. SetBackend and similar functions edit the text in place, so YAML
+// comments survive. Schema describes the keys to editors. A "document" in this package is the YAML text of a
+// configuration.
 //
-// The first word of a file is its subject: section_ declares keys, yaml_ reads the text, syntax_ reads single
-// values, validate_ checks keys against each other, and hint_ has the advice.
+// A file's prefix gives its subject: section_ declares keys, yaml_ reads the text, syntax_ parses single values,
+// validate_ checks keys against each other, and hint_ holds the advice that errors give.
 package config
 
 import (
@@ -28,9 +29,9 @@ import (
 // Config is a whole configuration with every default filled in. Parse builds it, and
 // it never changes afterwards. Slices keep the document's order.
 //
-// The comment of a field describes its key to operators: Schema, the reference and the
-// manual page are made from it. Its first sentence also stands in examples/full.yaml. A
-// default that no tag can express comes last, as "Default: TEXT."
+// A field's comment describes its key to operators: Schema, the reference and the manual page are generated from it.
+// Its first sentence also appears in examples/full.yaml, so it must fit in 110 bytes. A default that no tag can express
+// comes last, as "Default: TEXT."
 type Config struct {
 	// Name, address and directories of this node.
 	Node NodeSettings `yaml:"node"`
@@ -40,39 +41,39 @@ type Config struct {
 	Fastpath FastpathSettings `yaml:"fastpath"`
 	// How the network delivers packets to VIPs.
 	Announce AnnounceSettings `yaml:"announce"`
-	// Blocks and rate limits by source address, for all listeners and services. It is part of a shared configuration;
-	// while that has none, the section in the file of each node applies.
+	// Block lists and rate limits by source address, for all listeners and services. This section is part of the shared
+	// configuration. If the shared configuration lacks it, each node uses the section in its own file.
 	Protect ProtectSettings `yaml:"protect"`
 	// Membership of this node in a cluster. Default: a standalone node.
 	Cluster *ClusterSettings `yaml:"cluster"`
-	// Level of the daemon's log, and the access log.
+	// The daemon's log level, and the access log.
 	Log LogSettings `yaml:"log"`
-	// Distributed tracing of HTTP requests with OpenTelemetry. Default: no tracing, and backends get
-	// the header traceparent unchanged.
+	// Distributed tracing of HTTP requests with OpenTelemetry. Default: no tracing, and backends get the traceparent
+	// header unchanged.
 	Trace *TraceSettings `yaml:"trace"`
-	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. From other clients, the proxy removes
-	// these headers. A list stands for `from`.
+	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
+	// other clients. A list stands for `from`.
 	Trusted TrustedProxies `yaml:"trusted"`
-	// Headers that describe the proxy and the client to backends, besides X-Forwarded-*.
+	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `yaml:"proxy_headers"`
 	// Graceful shutdown of connections.
 	Drain DrainSettings `yaml:"drain"`
 	// Limits on the resources that clients can use.
 	Limits Limits `yaml:"limits"`
-	// Memory and disks of the HTTP cache, which routes with the filter `cache` use.
+	// Memory and disks for the HTTP cache, which is used by routes with the `cache` filter.
 	Cache CacheSettings `yaml:"cache"`
 	// Admin API, metrics and dashboard.
 	Admin AdminSettings `yaml:"admin"`
 
-	// CA for certificates that lbd obtains and renews by itself, see `listeners.NAME.tls.certificates.acme`.
+	// How lbd obtains and renews certificates from a CA. To request one, set `listeners.NAME.tls.certificates.acme`.
 	ACME ACMESettings `yaml:"acme"`
 
-	// Files with further listeners, routes, pools and services, such as `sites/*.yaml`. Their routes
-	// come before those of this file, in the order of the patterns and then of the names. Relative paths,
-	// also those in the included files, refer to the directory of this file.
+	// Files with more listeners, routes, pools and services, such as `sites/*.yaml`. Their routes come before the
+	// routes in this file, ordered by pattern and then by file name. Relative paths are resolved against the directory
+	// of this file, even inside the included files.
 	Include []string `yaml:"include" range:"0..1000"`
-	// Addresses that the workers serve, by name. An address that no interface of the host has,
-	// except `lo`, is a VIP: all nodes of the cluster serve it.
+	// Addresses that the workers serve, by name. An address that is not assigned to any of the host's interfaces (other
+	// than `lo`) is a VIP, which all nodes of the cluster serve.
 	Listeners []*Listener `yaml:"listeners" by:"Name"`
 	// Rules that assign HTTP requests to pools. The first route that matches applies.
 	Routes []*Route `yaml:"routes" range:"0..100000"`
@@ -84,15 +85,15 @@ type Config struct {
 	files   []fileGroup                  // the files that the document names, for ReadFiles
 	pieces  map[textDigest]*checkedPiece // for Options.Previous
 	keyFile fileName                     // cluster.key_file, for CheckKeyFile
-	noted   *noted                       // nil without Options.Notes
+	noted   *noted                       // nil unless Options.Notes is set
 }
 
 // NodeSettings names this node and its directories.
 type NodeSettings struct {
 	// Name of this node, unique in the cluster. Default: the host name.
 	Name string `yaml:"name"`
-	// IP address at which peers and backends reach this node. A cluster and VIPs need it.
-	// Default: the address of `cluster.bind`.
+	// IP address at which peers and backends reach this node. It is required for a cluster and for VIPs. Default: the
+	// address in `cluster.bind`.
 	Address netip.Addr `yaml:"address"`
 	// Share of the cluster's new connections that this node gets, relative to the other nodes. Set it on all nodes or
 	// on none. Default: the number of its worker threads.
@@ -100,8 +101,7 @@ type NodeSettings struct {
 	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR, else /var/lib/lbd; without root
 	// $XDG_STATE_HOME/lbd.
 	DataDir string `yaml:"data_dir"`
-	// Directory for sockets and locks, emptied by a reboot. Default: /run/lbd; without root
-	// $XDG_RUNTIME_DIR/lbd.
+	// Directory for sockets and locks, which a reboot must empty. Default: /run/lbd; without root $XDG_RUNTIME_DIR/lbd.
 	RunDir string `yaml:"run_dir"`
 }
 
@@ -109,16 +109,17 @@ type NodeSettings struct {
 type WorkerSettings struct {
 	// Number of worker processes. With two or more, a crash of one leaves the others serving.
 	Processes int `yaml:"processes" default:"2" range:"1..64"`
-	// Threads of each worker process. `auto` divides the CPUs, or a CPU quota, among the processes.
+	// Number of threads in each worker process. `auto` divides the CPUs, or the CPU quota, among the processes.
 	Threads int `yaml:"threads" words:"auto=0" range:"0..256"`
 	// User that worker processes run as. Without root, the setting has no effect. Default: lbd
 	// if that user exists, else UID 65534.
 	User string `yaml:"user"`
-	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections stay
-	// with Go's crypto/tls: they need more memory, and cannot move to a new worker at an upgrade.
+	// Encrypt TLS records with lbd's own record layer after the handshake. With `false`, new connections keep using
+	// Go's crypto/tls. They then need more memory, and cannot move to a new worker in an upgrade.
 	RecordLayer bool `yaml:"record_layer" default:"true"`
-	// Bind new worker processes to NUMA nodes, and select the thread of a connection by its receive queue. Both apply
-	// only if the host permits equal shares.
+	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
+	// nodes, and selects each connection's thread by its receive queue. It does either only if the host's layout allows
+	// an equal share for each.
 	Locality bool `yaml:"locality" default:"true"`
 }
 
@@ -129,39 +130,40 @@ type FastpathSettings struct {
 	Mode lb.FastpathMode `yaml:"mode" default:"auto" one:"auto|native|generic|off"`
 	// Refuse to start if the fast path cannot be loaded.
 	Required bool `yaml:"required"`
-	// Network interfaces that receive packets to VIPs. Without any, no XDP program is attached
-	// and the kernel only assigns connections to workers. lbd adds the interface that carries the
-	// tunnel between nodes. Default: `announce.l2.interfaces`, and the
-	// interfaces of the routers in `announce.bgp` if all are unnumbered.
+	// Network interfaces that receive packets to VIPs. If there are none, no XDP program is attached, and the kernel
+	// only assigns connections to workers. lbd adds the interface that carries the tunnel between nodes. Default:
+	// `announce.l2.interfaces`, and the interfaces of the routers in `announce.bgp` if all of them are unnumbered.
 	Interfaces []string `yaml:"interfaces"`
 	// Directory in the BPF file system that keeps programs and maps across restarts. Default:
 	// /sys/fs/bpf/lbd/NODE.
 	Pins string `yaml:"pins"`
-	// Limit of the flows of all `nat` services on this node. New flows above it are dropped. A
-	// flow takes about 400 bytes of kernel memory.
+	// Maximum number of flows in all `nat` services on this node. Further new flows are dropped. A flow takes about 400
+	// bytes of kernel memory.
 	NATFlows int `yaml:"nat_flows" default:"262144" range:"16..4194304"`
 }
 
-// ProtectSettings selects the packets to listeners and services that a node drops. The longest prefix
-// that contains a source address decides.
+// ProtectSettings selects which packets to listeners and services a node drops. If several prefixes contain a source
+// address, the longest one decides.
 type ProtectSettings struct {
-	// Source networks whose packets are dropped. The longest matching prefix decides. `{ file: abusers.lst }` stands for
-	// the networks in a file, except those of `allow`.
+	// Source networks whose packets are dropped. The longest matching prefix in `block` and `allow` decides. An entry
+	// such as `{ file: abusers.lst }` blocks the networks in that file, except those in `allow`.
 	Block []Network `yaml:"block" range:"0..30000"`
-	// Source networks without rate limits. They are exempt from bans, and from the block of a shorter prefix.
+	// Source networks that are exempt from rate limits and bans. They also override a shorter prefix in `block`.
 	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
-	// Rules that ban clients on all nodes, by name. They never ban `allow`, trusted proxies, nodes or backends.
+	// Rules that ban clients on all nodes, by name. They never ban networks in `allow`, trusted proxies, nodes or
+	// backends.
 	Ban []*BanRule `yaml:"ban" by:"Name" range:"0..16"`
-	// Prefix length of the IPv6 networks that count as one client. Many home connections have a /56, and can use all of its
-	// addresses. It applies to this section, to `limits.per_client` and to `rate_limit`. An IPv4 client is one address.
+	// Prefix length of the IPv6 networks that count as one client. For example, many home connections get a /56, and
+	// can use any address in it. The setting applies to this section, to `limits.per_client` and to `rate_limit`. An
+	// IPv4 client is always one address.
 	IPv6Prefix int `yaml:"ipv6_prefix" default:"64" range:"32..128"`
-	// Packets per second that one client can send. For TCP it needs the fast path. 0: no limit.
+	// Packets per second that one client may send. Limiting TCP needs the fast path. 0 means no limit.
 	PacketsPerSecond int `yaml:"packets_per_second" range:"0..100000000"`
-	// New connections (TCP SYNs, QUIC handshakes) per second and client. 0: no limit.
+	// New connections (TCP SYNs and QUIC handshakes) per second that one client may open. 0 means no limit.
 	SYNsPerSecond int `yaml:"syns_per_second" range:"0..100000000"`
-	// Packets of unknown flows that each CPU forwards to other nodes, per second. After nodes join or
-	// leave, a node forwards packets without a local connection to the previous owner of the flow.
-	// The limit prevents an ACK scan from flooding the nodes. 0: no limit.
+	// Packets of unknown flows that each CPU may forward to other nodes per second. After nodes join or leave, a node
+	// forwards packets for which it has no connection to the flow's previous owner. The limit prevents an ACK scan from
+	// flooding the nodes. 0 means no limit.
 	UnknownFlowsPerSecond int `yaml:"unknown_flows_per_second" default:"1000000" range:"0..100000000"`
 }
 
@@ -172,24 +174,24 @@ func (p ProtectSettings) LimitsSources() bool {
 
 // ClusterSettings configures gossip.
 type ClusterSettings struct {
-	// Name of the cluster. Nodes ignore gossip of clusters with another name.
+	// Name of the cluster. Nodes ignore gossip from clusters with a different name.
 	Name string `yaml:"name" default:"lbd"`
 	// Address and port for gossip, over UDP and TCP.
 	Bind netip.AddrPort `yaml:"bind" need:"true"`
 	// Addresses (host:port) of other nodes, which this node contacts to join the cluster.
 	Join []string `yaml:"join"`
-	// File with the keys that encrypt gossip; `lbctl cluster key new` prints a key. It is
-	// required unless `bind` is a loopback address. A relative path refers to the directory of the configuration.
+	// File with the keys that encrypt gossip; `lbctl cluster key new` prints a key. It is required unless `bind` is a
+	// loopback address. A relative path is resolved against the directory of the configuration file.
 	KeyFile string `yaml:"key_file"`
-	// An existing etcd that keeps the shared configuration. Default: the nodes run one themselves after
+	// An existing etcd cluster that stores the shared configuration. Default: the nodes run etcd themselves after
 	// `lbctl config adopt`.
 	Store *StoreSettings `yaml:"store"`
 }
 
 // StoreSettings selects an etcd cluster, version 3.4 or later.
 type StoreSettings struct {
-	// URLs of its members, such as `https://10.0.0.5:2379`. lbd uses the keys below `/cirque/NAME/`, with the
-	// name of the cluster.
+	// URLs of the etcd members, such as `https://10.0.0.5:2379`. lbd uses the keys below `/cirque/NAME/`, where NAME is
+	// the cluster's name.
 	URL []string `yaml:"url" need:"true" range:"1..8"`
 	// PEM file with the CAs that sign the members' certificates. Default: the system's CAs.
 	CA string `yaml:"ca"`
@@ -206,48 +208,47 @@ type LogSettings struct {
 	// Destination of the access log: `stdout`, an absolute path, `syslog`, or `off`. `syslog` is the socket /dev/log;
 	// `unix:PATH`, `udp://HOST:PORT` and `tcp://HOST:PORT` name other syslog servers.
 	Access string `yaml:"access" default:"stdout"`
-	// Facility for syslog.
+	// Syslog facility.
 	Facility string `yaml:"facility" default:"local0" one:"user|daemon|local0|local1|local2|local3|local4|local5|local6|local7"`
-	// Format of the access log. `json` writes one object per line, `combined` the format of Apache
-	// and nginx.
+	// Format of the access log. `json` writes one object per line, and `combined` is the format of Apache and nginx.
 	Format string `yaml:"format" default:"json" one:"json|combined"`
-	// Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`.
+	// Extra fields in the JSON access log. Each value is a text with placeholders, such as `agent:
+	// "{header.user-agent}"`.
 	Fields map[string]string `yaml:"fields" range:"0..32"`
-	// Query parameters whose values are masked in logs; `*` stands for any text. `default` stands for the usual
+	// Query parameters whose values are masked in logs; `*` matches any text. The entry `default` stands for the usual
 	// names of secrets, such as `*token*`, `*passw*`, `*key` and `code`. `[]` masks nothing.
 	Redact []string `yaml:"redact" default:"default" range:"0..100"`
 
-	Templates []*placeholder.Template `yaml:"-" json:"-"` // of Fields, in the order of their names
-	Syslog    syslog.Server           `yaml:"-" json:"-"` // that Access names, if any
+	Templates []*placeholder.Template `yaml:"-" json:"-"` // the parsed Fields, sorted by name
+	Syslog    syslog.Server           `yaml:"-" json:"-"` // the syslog server in Access, if any
 }
 
-// ProxyHeaderSettings selects headers that describe the proxy, and the client headers
-// that backends receive.
+// ProxyHeaderSettings selects the headers that describe the proxy, and which client headers reach backends.
 type ProxyHeaderSettings struct {
 	// Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*.
 	Forwarded bool `yaml:"forwarded"`
-	// Add `by` to that header: the address and port to which the client connected.
+	// Add the `by` parameter to the Forwarded header, with the address and port to which the client connected.
 	ForwardedBy bool `yaml:"forwarded_by"`
-	// Set X-Real-IP to the address of the client. Unlike a filter that sets it, this works on routes with a cache.
+	// Set X-Real-IP to the client's address. Unlike a filter that sets the header, this works on routes with a cache.
 	RealIP bool `yaml:"real_ip"`
-	// Set X-Forwarded-Port to the port to which the client has connected. The value of a trusted proxy stays.
+	// Set X-Forwarded-Port to the port to which the client connected. A value from a trusted proxy is kept.
 	Port bool `yaml:"port"`
 	// Name of this proxy in the Via header of requests and responses. Default: no Via header.
 	Via string `yaml:"via"`
-	// Keep request headers whose names contain an underscore, such as gRPC metadata. CGI
-	// backends read `x_user` as `x-user`, so a client could forge a header that a filter sets.
-	// Names that resemble headers of the proxy, such as `x_forwarded_for`, are always removed.
+	// Keep request headers whose names contain an underscore, such as gRPC metadata. They are removed by default
+	// because CGI backends read `x_user` as `x-user`, so a client could forge a header that a filter sets. Names that
+	// resemble the proxy's own headers, such as `x_forwarded_for`, are always removed.
 	Underscores bool `yaml:"underscores"`
 }
 
 // DrainSettings bounds how long open connections continue.
 type DrainSettings struct {
-	// Time that open connections get to finish after a shutdown or a drain begins. It does not
-	// limit the connections of other nodes.
+	// Time that open connections get to finish after a shutdown or a drain begins. It does not limit connections on
+	// other nodes.
 	Timeout time.Duration `yaml:"timeout" default:"30s" range:"0s..24h"`
-	// Time for which an old worker serves the connections that cannot move to a new one. It begins with
-	// an upgrade or `lbctl worker drain`, and is at least `timeout`. The oldest workers end earlier if
-	// more than 3 sets linger, or if all workers together exceed `limits.memory` times `workers.processes`.
+	// How long an old worker keeps serving the connections that cannot move to a new one. The time starts with an
+	// upgrade or `lbctl worker drain`, and is never shorter than `timeout`. The oldest workers exit earlier if more
+	// than 3 sets of workers linger, or if all workers together exceed `limits.memory` times `workers.processes`.
 	Linger time.Duration `yaml:"linger" default:"1h" range:"0s..24h"`
 }
 
@@ -255,76 +256,73 @@ type DrainSettings struct {
 type Limits struct {
 	// Maximum number of open client connections on this node.
 	Connections int `yaml:"connections" default:"100000" range:"1..10000000"`
-	// Maximum number of open connections per client on this node. A client is an IPv4 address or
-	// an IPv6 network of the size `protect.ipv6_prefix`. Networks in `trusted` have no such limit.
+	// Maximum number of open connections per client on this node. A client is an IPv4 address, or an IPv6 network with
+	// the prefix length `protect.ipv6_prefix`. Networks in `trusted` are exempt.
 	PerClient int `yaml:"per_client" default:"10000" words:"off=0" range:"0..10000000"`
-	// Maximum memory of each worker process. Close to the limit, keep-alive connections are closed; at
-	// the limit, the largest clients are rejected, and at 125 % of it all clients. `auto` divides 70 % of
-	// the memory of the host or control group among the workers.
+	// Maximum memory of each worker process. Close to the limit, the worker closes keep-alive connections. At the
+	// limit, it rejects the clients that use the most memory, and at 125 % it rejects all clients. `auto` divides 70 %
+	// of the host's or control group's memory among the workers.
 	Memory Bytes `yaml:"memory" words:"auto=0B" range:"0B..1TiB"`
-	// Maximum size of a request's or response's headers, with the first line.
+	// Maximum size of the headers of a request or response, including the first line.
 	Head Bytes `yaml:"head" default:"64KiB" range:"1KiB..1MiB"`
 	// Maximum number of headers in a request or response.
 	Fields int `yaml:"fields" default:"100" range:"10..10000"`
 	// Maximum length of a request's URI. Longer ones get status 414.
 	URI Bytes `yaml:"uri" default:"16KiB" range:"256B..1MiB"`
-	// Minimum transfer rate of request and response bodies, in bytes per second. A client that
-	// sends or reads more slowly for 30 s is disconnected (for a request body: for the
-	// `timeout.idle` of its route). `off` only limits silence.
+	// Minimum transfer rate of request and response bodies, in bytes per second. A client is disconnected if it reads
+	// more slowly for 30 s, or sends more slowly for its route's `timeout.idle`. With `off`, only a client that
+	// transfers nothing is disconnected.
 	BodyRate Bytes `yaml:"body_rate" default:"256B" words:"off=0B" range:"0B..1MiB"`
-	// Time to read and discard the rest of a rejected upload. A client that sends its whole
-	// request first can then still receive the response. Reading ends earlier after 5 s of
-	// silence, and while connections or memory run short.
+	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
+	// before reading still receive the response. lbd stops earlier after 5 s of silence, or when connections or memory
+	// run short.
 	Linger time.Duration `yaml:"linger" default:"5m" range:"0s..24h"`
 }
 
-// CacheSettings sizes the HTTP cache and shares it.
+// CacheSettings sets the size of the HTTP cache, and whether nodes share it.
 type CacheSettings struct {
-	// Memory for cached responses on this node, which all workers share. `auto` takes a tenth of the
-	// memory of the host or control group. The system provides it as the cache fills. A new value
-	// empties it. The minimum is 32 MiB.
+	// Memory for cached responses on this node, which all workers share. `auto` takes a tenth of the host's or control
+	// group's memory. The memory is allocated as the cache fills. Changing the value empties the cache. The minimum is
+	// 32 MiB.
 	Memory Bytes `yaml:"memory" words:"auto=0B" range:"0B..1TiB"`
-	// Files that extend the memory, one per device. They keep responses that were requested more
-	// than once, also over a restart of the host. A full, slow or broken device fails no request.
+	// Files that extend the cache beyond memory, one per device. They hold responses that were requested more than
+	// once, and survive a reboot. A full, slow or broken device does not fail any request.
 	Disk []CacheDisk `yaml:"disk" range:"0..8"`
-	// Share one cache with the nodes of the cluster that also set this. Each response is owned by one
-	// node, which fetches it for all. The nodes connect over TLS to the port of
-	// `cluster.bind` plus one.
+	// Share one cache with the other nodes of the cluster that set this. Each response is owned by one node, which
+	// fetches it for all of them. The nodes connect to each other over TLS, at the port of `cluster.bind` plus one.
 	Share bool `yaml:"share"`
 }
 
-// CacheDisk is a file of the HTTP cache.
+// CacheDisk is a file in which the HTTP cache stores responses.
 type CacheDisk struct {
 	// Absolute path of the file, which lbd creates. The systemd unit permits files below
 	// /var/cache/lbd; for others, add their directory to ReadWritePaths=.
 	File string `yaml:"file" need:"true"`
-	// Size of the file, which lbd reserves on the device when it starts. The index needs about 1 GiB
-	// of `memory` for 2 million responses on disks.
+	// Size of the file, which lbd reserves on the device when it starts. For every 2 million responses on disk, the
+	// index needs about 1 GiB of `memory`.
 	Size Bytes `yaml:"size" need:"true" range:"256MiB..4TiB"`
-	// Time after which a read counts as a miss, and the cache asks the backend.
+	// Timeout for a read from this disk. After it, the read counts as a miss, and the cache asks the backend.
 	Timeout time.Duration `yaml:"timeout" default:"250ms" range:"1ms..10s"`
 }
 
 // AdminSettings selects where the admin API is served.
 type AdminSettings struct {
-	// Unix socket of the admin API, for root and the group lbd-admin. Access to it is equivalent
-	// to root, because an upgrade executes a program as the user of lbd. Default:
-	// `node.run_dir`/lbd.sock.
+	// Unix socket of the admin API, for root and the group lbd-admin. Access to it is equivalent to root, because an
+	// upgrade can execute any binary as lbd's user. Default: `node.run_dir`/lbd.sock.
 	Socket string `yaml:"socket"`
 	// Unix socket with read-only access for every user of the host, or `off`. It does not show
 	// the configuration file. Default: off.
 	ReadOnlySocket string `yaml:"read_only_socket"`
-	// Group whose members may read the state, and drain and weigh backends. If the host has it, lbd opens a socket
-	// for it beside the admin socket, such as lbd-deploy.sock.
+	// Group whose members may read the state, drain backends and override their weights. If the group exists, lbd opens
+	// a separate socket for it beside the admin socket, such as lbd-deploy.sock.
 	DeployGroup string `yaml:"deploy_group" default:"lbd-deploy"`
-	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of
-	// them are read-only. At a loopback address, the server only accepts requests whose host is
-	// an IP address or localhost. Default: off.
+	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. On a
+	// loopback address, the server accepts only requests whose Host is an IP address or localhost. Default: off.
 	HTTP string `yaml:"http"`
 }
 
-// Bytes is a size; the document may say 64KiB, 1MiB, 500.
+// Bytes is a size, written as 64KiB, 1MiB or 500.
 type Bytes = setting.Bytes
 
-// Share is a fraction between 0 and 1; the document says 20%.
+// Share is a fraction between 0 and 1, written as a percentage such as 20%.
 type Share = setting.Share

@@ -8,9 +8,9 @@ import (
 	"sync"
 )
 
-// descriptionsText has the comments of the fields that documents set, and of the types of
-// filters' settings: a JSON object by "package.Type.Field". `go test ./internal/config -run Descriptions
-// -update` makes it from the source.
+// descriptionsText holds the comments of all fields that a configuration can set, and of the filters' settings types.
+// It is a JSON object with keys such as "package.Type.Field". `go test ./internal/config -run Descriptions -update`
+// generates it from the source.
 //
 //go:embed descriptions.json
 var descriptionsText []byte
@@ -42,6 +42,6 @@ var errOnlyType = errors.New("only the type of the settings is needed")
 func settingsOf(check func(Node) error) reflect.Type {
 	var settings reflect.Type
 	u := uses{settings: &settings}
-	_ = check(Node{doc: &document{uses: &u}}) // Decode notes the type and returns errOnlyType
+	_ = check(Node{doc: &document{uses: &u}}) // Decode records the type and returns errOnlyType
 	return settings
 }

@@ -25,15 +25,17 @@ const (
 	Added   ChangeKind = "added"
 	Removed ChangeKind = "removed"
 	Changed ChangeKind = "changed"
-	Moved   ChangeKind = "moved" // Old and New are the places of a route
+	Moved   ChangeKind = "moved" // Old and New are the route's positions
 )
 
 // Change is one difference between two configurations.
 type Change struct {
 	Kind ChangeKind `json:"kind"`
-	Path string     `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.api.pool; routes.2.pool counts from 1
-	Old  string     `json:"old,omitempty"`
-	New  string     `json:"new,omitempty"`
+	// Path names the changed key, such as pools.app.backends.127.0.0.1:9001.weight or routes.api.pool. A route without
+	// a name is numbered from 1, as in routes.2.pool.
+	Path string `json:"path"`
+	Old  string `json:"old,omitempty"`
+	New  string `json:"new,omitempty"`
 	// Backend is set when the change adds, removes or changes a backend.
 	Backend *lb.BackendID `json:"backend,omitempty"`
 }
@@ -50,9 +52,9 @@ func (c Change) String() string {
 	return fmt.Sprintf("%s %s", c.Kind, c.Path)
 }
 
-// Diff lists the changes from old to new, with defaults, in the order of the fields. It
-// identifies objects and routes by name, and backends by address. The list is empty only if the two are Equal. A nil
-// Config is an empty one.
+// Diff lists the changes from old to new, including defaults, in the order of the fields. It identifies objects and
+// routes by name, and backends by address. The list is empty only if the two are Equal. A nil Config counts as an empty
+// one.
 func Diff(old, new *Config) []Change {
 	d := differ{}
 	if old == nil {
@@ -68,11 +70,11 @@ func Diff(old, new *Config) []Change {
 // differ walks two values of one type.
 type differ struct {
 	changes []Change
-	pool    string // that the walk is in
+	pool    string // the pool that is being compared
 	backend string
 }
 
-// secretPath matches the places of API keys and passwords, which must not reach the logs of deployments.
+// secretPath matches the paths of API keys and passwords, which must not appear in deployment logs.
 var secretPath = regexp.MustCompile(`^trace\.headers\.|^pools\..*\.check\.(headers\.|(send|steps|\w+\.password)$)`)
 
 func (d *differ) add(kind ChangeKind, path, old, new string) {
@@ -112,7 +114,8 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	}
 }
 
-// object lets equal decide whether two objects differ, so that no gap in the description can hide a change.
+// object compares two objects. If equal says that they differ but the walk finds nothing to report, it reports the
+// whole object as changed, so that no change is ever hidden.
 func (d *differ) object(path string, old, new reflect.Value) {
 	if equal(old, new) {
 		return
@@ -143,7 +146,7 @@ func (d *differ) structs(path string, old, new reflect.Value) {
 	}
 }
 
-// order reports objects that both lists have, but in different orders.
+// order reports a change if the objects that are in both lists appear in a different order.
 func (d *differ) order(path string, old, new reflect.Value) {
 	identity := identityOf(old.Type().Elem())
 	if identity == nil {
@@ -238,7 +241,7 @@ func (d *differ) slices(path string, old, new reflect.Value) {
 	}
 }
 
-// identityOf returns the identity of list elements; nil: elements are compared by position.
+// identityOf returns the function that identifies list elements of type t, or nil if they are compared by position.
 func identityOf(t reflect.Type) func(reflect.Value) string {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -298,7 +301,8 @@ func (d *differ) byIdentity(path string, old, new []reflect.Value, identity func
 	}
 }
 
-// withoutShared returns the elements that the other list lacks by their address. Configurations share unchanged pools.
+// withoutShared returns the elements of list that are not also in other, compared by memory address. Successive
+// configurations share their unchanged pools, which need no comparison.
 func withoutShared(list, other []reflect.Value) []reflect.Value {
 	shared := make(map[uintptr]bool, len(other))
 	for _, v := range other {
@@ -320,7 +324,7 @@ func (d *differ) inside(v reflect.Value, step func()) {
 	d.pool, d.backend = pool, backend
 }
 
-// scalarString writes a scalar as in a document.
+// scalarString formats a scalar as it is written in YAML. It returns false if v is not a scalar.
 func scalarString(v reflect.Value) (string, bool) {
 	switch o := v.Interface().(type) {
 	case time.Duration:
@@ -355,7 +359,7 @@ func validString(valid bool, s fmt.Stringer) string {
 	return s.String()
 }
 
-// listString writes a list as in a document, where one value may stand for a list.
+// listString formats a list as it is written in YAML. A single element needs no brackets.
 func listString(list reflect.Value) string {
 	if list.Len() == 1 {
 		return canonical(list.Index(0))
@@ -363,7 +367,7 @@ func listString(list reflect.Value) string {
 	return canonical(list)
 }
 
-// shortDuration writes 1m30s without the zero parts that String adds.
+// shortDuration formats a duration without trailing zero units: 5m instead of 5m0s.
 func shortDuration(t time.Duration) string {
 	s := t.String()
 	if strings.HasSuffix(s, "m0s") {

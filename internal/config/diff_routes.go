@@ -6,8 +6,8 @@ import (
 	"strconv"
 )
 
-// routes compares two lists of routes. A route is called by its name in the changes, or by its place if it has no name
-// of its own.
+// routes compares two lists of routes. Changes refer to a route by its name, or by its position if it has no unique
+// name.
 func (d *differ) routes(old, new []*Route) {
 	partners := pairRoutes(old, new)
 	stays := longestRise(partners)
@@ -47,10 +47,10 @@ func routePaths(routes []*Route) func(int) string {
 	}
 }
 
-// routeIdentities say which route of a new list continues one of an old list, from the surest sign to the weakest. Each
+// routeIdentities are the ways to match a new route with its old version, from the most reliable to the least. Each
 // returns a comparable value, or nil if it does not apply to the route.
 var routeIdentities = []func(*Route) any{
-	func(r *Route) any { return unlessZero(r.text) }, // only a faster form of the next one
+	func(r *Route) any { return unlessZero(r.text) }, // a shortcut for the next test
 	func(r *Route) any { return canonical(reflect.ValueOf(r)) },
 	func(r *Route) any { return unlessZero(r.Name) },
 	func(r *Route) any { return canonical(reflect.ValueOf(r.Match)) },
@@ -65,7 +65,7 @@ func unlessZero[T comparable](v T) any {
 	return v
 }
 
-// pairRoutes returns for each new route the index of the old route that it continues, or -1.
+// pairRoutes returns, for each new route, the index of its old version, or -1 if it was added.
 func pairRoutes(old, new []*Route) []int {
 	partners, taken := slices.Repeat([]int{-1}, len(new)), make([]bool, len(old))
 	for i := 0; i < min(len(old), len(new)) && (old[i].isWrittenLike(new[i]) || Equal(old[i], new[i])); i++ {

@@ -6,8 +6,8 @@ import (
 )
 
 // Digests returns a digest of each object by its path, such as pools.app, so that nodes can compare their files without
-// sending them. Like Equal, it ignores comments and layout. It also ignores the addresses to which listeners and pools bind,
-// which may be those of the node.
+// sending them. Like Equal, it ignores comments and layout. It also ignores the bind addresses of listeners and pools,
+// which may differ between nodes.
 func (c *Config) Digests() map[string][sha256.Size]byte {
 	all := map[string][sha256.Size]byte{"routes": digestValue(c.Routes), "acme": digestValue(c.ACME), protectSection: c.ProtectDigest()}
 	for _, l := range c.Listeners {
@@ -26,7 +26,7 @@ func (c *Config) Digests() map[string][sha256.Size]byte {
 	return all
 }
 
-// ProtectDigest returns the entry of Digests for the section protect.
+// ProtectDigest returns the entry of Digests for the protect section.
 func (c *Config) ProtectDigest() [sha256.Size]byte { return digestValue(c.Protect) }
 
 func digestValue(v any) [sha256.Size]byte {

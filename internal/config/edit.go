@@ -18,7 +18,7 @@ var (
 	ErrNoPool        = errors.New("no such pool")
 	ErrNoBackend     = errors.New("no such backend")
 	ErrBackendExists = errors.New("the backend exists already")
-	// ErrByHand: the document is written in a way that an edit could harm.
+	// ErrByHand means that the YAML is laid out in a way that an automatic edit could damage.
 	ErrByHand = errors.New("the configuration cannot be edited safely; edit it by hand")
 )
 
@@ -41,7 +41,7 @@ func AddBackend(doc []byte, pool string, b Backend) ([]byte, error) {
 	return e.finish(append(e.backends, b))
 }
 
-// SetBackend replaces the backend with the address of b.
+// SetBackend replaces the pool's backend that has the same address as b.
 func SetBackend(doc []byte, pool string, b Backend) ([]byte, error) {
 	e, err := newEdit(doc, pool)
 	if err != nil {
@@ -101,12 +101,12 @@ func renderBackend(b Backend) string {
 	return out + " }"
 }
 
-// edit is one change of a pool's list of backends in a text.
+// edit is one change to a pool's list of backends, made directly in the YAML text.
 type edit struct {
 	files    []part
-	file     int    // index of the one with the pool, which the fields below describe
-	text     []byte // with \n for line ends
-	crlf     bool   // the document has \r\n
+	file     int    // index of the file that has the pool; the fields below describe that file
+	text     []byte // with line ends converted to \n
+	crlf     bool   // the original line ends were \r\n
 	doc      *document
 	pool     string
 	list     *ast.SequenceNode
@@ -114,7 +114,7 @@ type edit struct {
 	err      error
 }
 
-// span is a part of the text, in bytes.
+// span is a range of byte offsets in the text.
 type span struct{ start, end int }
 
 // newEdit begins an edit in the file that has the pool.
@@ -149,8 +149,7 @@ func newFileEdit(files []part, file int, pool string) (*edit, error) {
 	return e, nil
 }
 
-// openList finds the list of backends; a single backend without a list gets
-// brackets first.
+// openList finds the list of backends. If a single backend is written without a list, it first adds brackets around it.
 func (e *edit) openList() error {
 	n := e.doc.find("pools", e.pool, "backends")
 	if at, ok := e.single(n); ok {
@@ -168,8 +167,7 @@ func (e *edit) openList() error {
 	return nil
 }
 
-// single is where a backend without a list stands; ok is false for a block
-// mapping and for aliases.
+// single returns the span of a backend that is written without a list. ok is false for a block mapping or an alias.
 func (e *edit) single(n ast.Node) (at span, ok bool) {
 	switch n := n.(type) {
 	case *ast.StringNode:
@@ -195,7 +193,7 @@ func (d *document) find(path ...string) ast.Node {
 	return n
 }
 
-// backends reads the backends of a pool, as far as they read.
+// backends decodes the backends of a pool, ignoring errors.
 func (d *document) backends(pool string) []Backend {
 	var list []Backend
 	dec := newDecoder(d, map[any]Node{})
@@ -237,8 +235,8 @@ func (e *edit) fail() {
 	}
 }
 
-// tokenSpan is where a token stands. A token that is not where it says to be
-// (the parser's columns may be off after odd text) fails the edit.
+// tokenSpan returns the span of a token. The parser's columns can be wrong after unusual text, so the edit fails if the
+// token is not at its reported position.
 func (e *edit) tokenSpan(t *token.Token) span {
 	start := e.offset(t.Position.Line, t.Position.Column)
 	raw := strings.TrimSpace(t.Origin)
@@ -249,15 +247,15 @@ func (e *edit) tokenSpan(t *token.Token) span {
 	return span{start, start + len(raw)}
 }
 
-// item is where the i-th element stands, without dash, comma and comment.
+// item returns the span of the i-th element, without its dash, comma and comment.
 func (e *edit) item(i int) span {
 	first := firstToken(e.list.Values[i])
 	last := e.lastToken(first)
 	return span{e.tokenSpan(first).start, e.tokenSpan(last).end}
 }
 
-// lastToken walks from an element's first token to its last: up to the comma
-// or bracket that ends it in a flow, the next dash or outer key in a block.
+// lastToken returns an element's last token, given its first. In flow style the element ends at a comma or bracket; in
+// block style it ends at the next dash or outer key.
 func (e *edit) lastToken(first *token.Token) *token.Token {
 	depth := 0
 	last := first
@@ -286,7 +284,7 @@ func (e *edit) lastToken(first *token.Token) *token.Token {
 	return last
 }
 
-// hasComment reports whether a comment stands inside an element.
+// hasComment reports whether there is a comment inside an element.
 func (e *edit) hasComment(i int) bool {
 	first := firstToken(e.list.Values[i])
 	for t, last := first, e.lastToken(first); t != nil && t != last; t = t.Next {
@@ -333,12 +331,12 @@ func (e *edit) removeFlow(i int) {
 		item.start = e.item(i - 1).end
 	}
 	if item.start > item.end || bytes.ContainsRune(e.text[item.start:item.end], '#') {
-		e.fail() // a comment between the elements: whose is it?
+		e.fail() // a comment between two elements could belong to either
 	}
 	e.replace(item.start, item.end, "")
 }
 
-// removeBlock removes the element's lines; an empty list stays a list.
+// removeBlock removes the element's lines. If it was the only element, it leaves [] in their place.
 func (e *edit) removeBlock(i int) {
 	item := e.item(i)
 	start, end := e.lineStart(item.start), e.lineEnd(item.end)
@@ -348,7 +346,7 @@ func (e *edit) removeBlock(i int) {
 		return
 	}
 	if strings.TrimSpace(string(e.text[start:item.start])) != "-" {
-		e.fail() // something else stands on the line
+		e.fail() // the line holds something besides the element
 		return
 	}
 	e.replace(start, min(end+1, len(e.text)), "")

@@ -17,12 +17,12 @@ func Objects(doc []byte) []byte {
 	return joinParts(files)
 }
 
-// Settings returns all other sections of a document.
+// Settings returns the sections of a document that Objects does not: the node's own settings.
 func Settings(doc []byte) []byte {
 	return sections(parts("", doc)[0].text, func(key string) bool { return !slices.Contains(objectSections, key) })
 }
 
-// Protect returns the section protect of a document, or nil.
+// Protect returns the protect section of a document, or nil.
 func Protect(doc []byte) []byte {
 	main := parts("", doc)[0].text
 	if !bytes.Contains(main, []byte(protectSection)) {
@@ -34,7 +34,7 @@ func Protect(doc []byte) []byte {
 	return nil
 }
 
-// Join returns one document with the meaning that ParseWith gives to two.
+// Join combines settings and objects into one document, which Parse reads as ParseWith would read the two.
 func Join(settings, objects []byte) []byte {
 	own := bytes.TrimRight(sections(parts("", settings)[0].text, settingsBeside(objects)), "\n")
 	return slices.Concat(own, []byte("\n"), Objects(objects)) // in block style, without --- or braces around the objects
@@ -71,7 +71,7 @@ func sections(text []byte, want func(key string) bool) []byte {
 	return withoutEnd(out)
 }
 
-// withoutEnd removes the end marker of a document, so that other sections can follow.
+// withoutEnd removes the YAML end marker (...), so that other sections can follow.
 func withoutEnd(text []byte) []byte {
 	if end := bytes.LastIndex(text, []byte("\n...")); end >= 0 && len(bytes.TrimSpace(text[end+4:])) == 0 {
 		return text[:end+1]
@@ -79,7 +79,8 @@ func withoutEnd(text []byte) []byte {
 	return text
 }
 
-// sectionStart is the first of the comment lines directly above a key's line.
+// sectionStart returns the index of the first comment line directly above a key's line, or line itself if there is
+// none.
 func sectionStart(lines [][]byte, line int) int {
 	for line > 0 && bytes.HasPrefix(bytes.TrimLeft(lines[line-1], " \t"), []byte("#")) {
 		line--
@@ -87,7 +88,7 @@ func sectionStart(lines [][]byte, line int) int {
 	return line
 }
 
-// flowSections writes the sections of a document in flow style, such as JSON.
+// flowSections returns the wanted sections of a document that is written in flow style, such as JSON.
 func flowSections(root *ast.MappingNode, want func(key string) bool) []byte {
 	var out strings.Builder
 	for _, m := range root.Values {
@@ -139,10 +140,11 @@ func sameEntries(a, b *document, m, n *ast.MappingValueNode, but []string) bool 
 	return len(but) == 1 || sameNodes(Node{a, m.Value}, Node{b, n.Value}, but[1:])
 }
 
-// dataDirKey finds node.data_dir, in either style of YAML, outside comments.
+// dataDirKey finds node.data_dir in block or flow style, outside comments.
 var dataDirKey = regexp.MustCompile(`(?m)^[^#\n]*?\bdata_dir["']?\s*:\s*("[^"\n]*"|'[^'\n]*'|[^\s,}]+)`)
 
-// DataDirOf returns the node.data_dir that a document means, even if it has errors or is not YAML.
+// DataDirOf returns the node.data_dir that a document sets, or else the default. It works even if the document has
+// errors or is not valid YAML.
 func DataDirOf(doc []byte) string {
 	main := parts("", doc)[0].text
 	node := sections(main, func(key string) bool { return key == "node" })

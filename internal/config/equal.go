@@ -9,11 +9,11 @@ import (
 	"sync"
 )
 
-// This file defines when two settings are equal: when they have the same canonical text. That text has every key, so a
-// new key or type takes part without further code. Diff describes the differences, and Digests hashes the text.
+// Two settings are equal if they have the same canonical text. That text is built by reflection over all keys, so a new
+// key or type is covered without further code. Diff describes the differences, and Digests hashes the text.
 
-// Equal reports whether two parts of configurations, such as two pools, have the same meaning. It ignores comments, the
-// style of YAML, and the order of the objects in which order does not matter.
+// Equal reports whether two parts of configurations, such as two pools, have the same meaning. It ignores comments,
+// YAML style, and the order of lists whose order does not matter.
 func Equal[T any](a, b T) bool { return equal(reflect.ValueOf(a), reflect.ValueOf(b)) }
 
 func equal(a, b reflect.Value) bool { return canonical(a) == canonical(b) }
@@ -63,7 +63,7 @@ func writeComma(b *strings.Builder, needed bool) {
 	}
 }
 
-// writeStruct omits empty keys, so that most new keys of a later version change no digest.
+// writeStruct omits empty keys, so that adding a key in a later version usually changes no digest.
 func writeStruct(b *strings.Builder, v reflect.Value) {
 	if name := nameFields[v.Type()]; name != "" {
 		b.WriteString(v.FieldByName(name).String() + ": ")
@@ -101,7 +101,8 @@ func writeList(b *strings.Builder, list reflect.Value, ordered bool) {
 	b.WriteString("[" + strings.Join(texts, ", ") + "]")
 }
 
-// isOrdered reports whether the order of a list has a meaning. owner is the struct that has the list, if that is known.
+// isOrdered reports whether the order of a list matters. owner is the struct that contains the list, or the zero Value
+// if that is unknown.
 func isOrdered(owner, list reflect.Value) bool {
 	switch list.Interface().(type) {
 	case []*Listener, []*Pool, []*Service, []*BanRule, []BGPPeer:
@@ -115,7 +116,7 @@ func isOrdered(owner, list reflect.Value) bool {
 	return true
 }
 
-// nameFields has the types that a document lists under their names, each with the field that receives the name.
+// nameFields lists the types that a document writes as a mapping by name, each with the field that receives the name.
 var nameFields = map[reflect.Type]string{
 	reflect.TypeFor[Listener](): "Name", reflect.TypeFor[Pool](): "Name", reflect.TypeFor[Service](): "Name",
 	reflect.TypeFor[BanRule](): "Name", reflect.TypeFor[WeightedRef](): "Pool",
@@ -125,8 +126,9 @@ var nameFields = map[reflect.Type]string{
 type structKey struct {
 	name  string
 	index []int
-	// omitted is the index of the field that says whether the document omits the key, or nil. For example, the default of
-	// timeout.idle spares streams and the same value written out does not, so RouteTimeout has DefaultIdle beside Idle.
+	// omitted is the index of a bool field that records whether the document omitted the key, or nil. It exists where
+	// omitting a key differs from writing its default. For example, the default timeout.idle does not apply to streams
+	// but an explicit one does, so RouteTimeout has DefaultIdle beside Idle.
 	omitted []int
 }
 

@@ -8,24 +8,24 @@ import (
 	"unicode/utf8"
 )
 
-// Error is a problem of a document, with its place. Line and Column count characters from 1;
+// Error is a problem in a document, with its position. Line and Column count from 1, and Column counts characters. Line
 // 0 means the whole document.
 type Error struct {
-	Code    string `json:"code"` // LBnnnn, a contract; see Codes
+	Code    string `json:"code"` // LBnnnn, which never changes; see codes.go
 	File    string `json:"file,omitempty"`
 	Line    int    `json:"line,omitempty"`
 	Column  int    `json:"column,omitempty"`
 	Width   int    `json:"width,omitempty"` // characters that the caret underlines
 	Message string `json:"message"`
-	Hint    string `json:"hint,omitempty"`    // what to do about it, or the nearest name
-	Excerpt string `json:"excerpt,omitempty"` // the line as it stands in the document; of a long one what is about the place
-	// Fatal marks a note about something that makes requests fail. Its Message has no secret.
+	Hint    string `json:"hint,omitempty"`    // what to do about it, or the most similar valid name
+	Excerpt string `json:"excerpt,omitempty"` // the offending line, or the part of a long line around the position
+	// Fatal marks a note about something that makes requests fail. Its Message contains no secrets.
 	Fatal bool `json:"fatal,omitempty"`
 
-	before int // characters of the line before Excerpt
+	before int // number of characters in the line before Excerpt
 }
 
-// Error returns the place, code and message, then the line with a caret below the place.
+// Error returns the position, code and message, followed by the line with a caret below the position.
 func (e *Error) Error() string {
 	var b strings.Builder
 	b.WriteString(e.place())
@@ -55,14 +55,14 @@ func (e *Error) place() string {
 	return ""
 }
 
-// excerptWidth is the number of characters that errors show of a long line.
+// excerptWidth is how many characters of a long line an error shows.
 const excerptWidth = 100
 
 // maxExcerpt bounds the part of a line that an error keeps. A JSON document can be one long
 // line with a thousand errors.
 const maxExcerpt = 1 << 10
 
-// excerpt keeps the line, or the part of a long line around the place.
+// excerpt sets Excerpt to the line, or to the part of a long line around the position.
 func (e *Error) excerpt(line string) {
 	e.Excerpt = line
 	if len(line) <= maxExcerpt {
@@ -113,10 +113,10 @@ func printable(line []rune) string {
 	return string(out)
 }
 
-// Errors has all errors of a document, ordered by place.
+// Errors holds all errors in a document, ordered by position.
 type Errors []*Error
 
-// maxShown bounds the number of errors that Error prints. The slice has all of them.
+// maxShown bounds the number of errors that Error prints. The slice still holds all of them.
 const maxShown = 50
 
 func (es Errors) Error() string {
@@ -143,7 +143,7 @@ func (es Errors) Unwrap() []error {
 	return out
 }
 
-// sorted orders the errors by place and removes repetitions. It returns nil without errors.
+// sorted orders the errors by position and removes duplicates. It returns nil if there are none.
 func (es Errors) sorted() error {
 	if len(es) == 0 {
 		return nil

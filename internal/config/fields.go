@@ -2,19 +2,16 @@ package config
 
 import "strings"
 
-// owned lists the headers with a hyphen that only the proxy writes or reads. A name that
-// ends in a hyphen is a prefix.
+// owned lists the hyphenated headers that only the proxy writes or reads. A name that ends in a hyphen is a prefix.
 var owned = [...]string{"x-forwarded-", "content-length", "transfer-encoding", "keep-alive",
 	"proxy-connection", "proxy-authorization", "http2-settings"}
 
-// Keeps reports whether a request keeps a header of this name. Only an underscore in the
-// name can remove it.
+// Keeps reports whether a request header with this name is kept. Only names with an underscore are ever removed.
 func (f *ProxyHeaderSettings) Keeps(name string) bool {
 	return !strings.Contains(name, "_") || f.Underscores && !readsLikeOwned(name)
 }
 
-// readsLikeOwned reports whether a name equals that of an owned header if underscores
-// count as hyphens, as in CGI.
+// readsLikeOwned reports whether a name matches an owned header when underscores count as hyphens, as they do in CGI.
 func readsLikeOwned(name string) bool {
 	for _, own := range owned {
 		if len(name) == len(own) || len(name) > len(own) && own[len(own)-1] == '-' {

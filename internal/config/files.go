@@ -16,16 +16,16 @@ import (
 	"github.com/cirque-lb/lb/internal/certfile"
 )
 
-// SystemCAs is the name of the host's certificate authorities among the files of a
-// configuration. Pools with tls but without ca use them. No file can have this name.
+// SystemCAs is the pseudo file name under which a configuration's files hold the host's CA certificates. Pools with tls
+// but without ca use them. No real file can have this name.
 const SystemCAs = "\x00system-cas"
 
 // maxFiles bounds the total size of all files of a configuration, in bytes.
 // It has room for 100 000 RSA certificates with their chains and keys.
 const maxFiles = 640 << 20
 
-// BuildTime returns the time to add to a limit for building a configuration with this text and these files. It is
-// 50 times the CPU time of that work, so that a busy host needs no other limit.
+// BuildTime returns how much to add to a timeout for building a configuration with this text and these files. It is 50
+// times the CPU time of that work, so that the same timeout suffices on a busy host.
 func BuildTime(text []byte, files map[string][]byte) time.Duration {
 	const perTextByte, perFileByte = 30 * time.Microsecond, 10 * time.Microsecond
 	total := time.Duration(len(text)) * perTextByte
@@ -35,25 +35,25 @@ func BuildTime(text []byte, files map[string][]byte) time.Duration {
 	return total.Truncate(time.Second)
 }
 
-// fileGroup has the files that one part of the document uses together, such as a
-// certificate and its key.
+// fileGroup is a set of files that are used and checked together, such as a certificate and its key.
 type fileGroup struct {
 	files []fileName
 	local bool // they belong to the node, so a cluster does not share them
 	list  bool // the file is a list of networks
-	// check returns an error for the file at an index, or an empty code.
+	// check validates the contents. It returns the index of the faulty file with a code and a message, or an empty code
+	// if all are valid.
 	check func(contents [][]byte) (at int, code, message string)
-	// judge replaces check if it is set. Its errors have their places.
+	// judge, if set, replaces check. Its errors already carry their positions.
 	judge func(o FileOptions, contents map[string][]byte) error
 }
 
-// fileName is a place of the document that names a file.
+// fileName is a file name and the position at which the document names it.
 type fileName struct {
 	name string
-	at   Error // with nothing but the place
+	at   Error // only the position is set
 }
 
-// fileAt returns a file name with the place of the decoded field that has it.
+// fileAt returns a fileName with the position of the decoded field to which at points.
 func (v *validator) fileAt(name string, at any) fileName {
 	place := v.places[at]
 	if place.doc == nil {
@@ -142,9 +142,9 @@ func (v *validator) poolFiles(p *Pool) (all []fileGroup) {
 	return append(all, v.pairFiles(&t.Cert, &t.Key, t.Cert != "")...)
 }
 
-// SharedFiles returns the names of the files whose contents belong to a shared configuration, some of them more than once.
-// These are all files of ReadFiles, except those of the node's settings, of acme, and SystemCAs. The name of a directory
-// is followed by those of its certificates and keys, if contents has its listing.
+// SharedFiles yields the names of the files whose contents belong to a shared configuration, possibly with duplicates.
+// These are all files that ReadFiles reads, except SystemCAs and those named by the node's settings or by acme. If
+// contents has a directory's listing, the directory's name is followed by the names of its certificates and keys.
 func (c *Config) SharedFiles(contents map[string][]byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, g := range c.files {
@@ -178,7 +178,7 @@ func (c *Config) Lists() []string {
 	return keys(names)
 }
 
-// NamesFilesLike reports whether two configurations use the same files together.
+// NamesFilesLike reports whether two configurations name the same files, in the same groups.
 func (c *Config) NamesFilesLike(other *Config) bool {
 	return slices.EqualFunc(c.files, other.files, func(a, b fileGroup) bool {
 		return slices.EqualFunc(a.files, b.files, func(x, y fileName) bool { return x.name == y.name })
@@ -235,7 +235,7 @@ func checkPair(contents [][]byte) (at int, code, message string) {
 // maxChain bounds the certificates that fitsLaterCertificate tries.
 const maxChain = 10
 
-// fitsLaterCertificate reports whether a key belongs to another certificate of a chain than the first.
+// fitsLaterCertificate reports whether a key belongs to a certificate in a chain other than the first.
 func fitsLaterCertificate(chain, key []byte) bool {
 	for range maxChain {
 		_, chain = pem.Decode(chain)
@@ -246,7 +246,7 @@ func fitsLaterCertificate(chain, key []byte) bool {
 	return false
 }
 
-// trustedBlock begins a certificate with the trust settings of OpenSSL, which crypto/tls skips.
+// trustedBlock begins a certificate with OpenSSL's trust settings, which crypto/tls skips.
 var trustedBlock = []byte("-----BEGIN TRUSTED CERTIFICATE")
 
 const trustedProblem = "holds a TRUSTED CERTIFICATE, a format of OpenSSL: convert it with openssl x509 -in FILE -out NEW"
@@ -272,7 +272,7 @@ func checkListing(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// checkCRL checks revocation lists against the CAs that follow them.
+// checkCRL checks the revocation lists in contents[0] against the CAs in contents[1].
 func checkCRL(contents [][]byte) (at int, code, message string) {
 	if err := wholePEM(contents[0]); err != nil && bytes.Contains(contents[0], []byte("-----BEGIN ")) {
 		return 0, CodeFileContent, fmt.Sprintf("holds no complete revocation list: %v", err)
@@ -283,8 +283,8 @@ func checkCRL(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// wholePEM returns an error for PEM of which parsers would skip a block: the last one of a file that is still being
-// written, or a damaged one. A chain would then lack its intermediate CA.
+// wholePEM returns an error if PEM parsers would silently skip a block in text: a damaged one, or the last one in a
+// file that is still being written. A chain would then lack its intermediate CA.
 func wholePEM(text []byte) error {
 	block, rest := pem.Decode(text)
 	switch {
@@ -294,7 +294,7 @@ func wholePEM(text []byte) error {
 		return errors.New("two PEM blocks share a line; put a line break before -----BEGIN")
 	case block == nil && bytes.Contains(text, []byte("B\x00E\x00G\x00I\x00N\x00")):
 		return errors.New("it is in UTF-16; save it as ASCII")
-	case block == nil && len(text) > 1 && text[0] == 0x30 && text[1] >= 0x77: // an ASN.1 sequence, at least of a key's size
+	case block == nil && len(text) > 1 && text[0] == 0x30 && text[1] >= 0x77: // an ASN.1 sequence that is at least as long as a key
 		return errors.New("it is in DER or PKCS #12; convert it to PEM with openssl")
 	}
 	if block == nil {
@@ -321,22 +321,20 @@ var ErrSkipped = errors.New("the file is skipped")
 
 // FileOptions configures ReadFiles.
 type FileOptions struct {
-	// Read returns the content of a file by its name in the document, or of SystemCAs. For a name that
-	// ends with a slash, it returns the result of certdir.List.
+	// Read returns the content of a file, given its name in the document or SystemCAs. For a name that ends with a
+	// slash, it returns the result of certfile.List.
 	Read func(name string) ([]byte, error)
-	// Known has contents that passed the checks before, such as those in use. Unchanged
-	// files are not checked again.
+	// Known holds contents that passed the checks before, such as those in use. Unchanged files are not checked again.
 	Known map[string][]byte
-	// Refused has files whose new contents count as invalid, each with the reason.
+	// Refused maps the files whose new contents must be treated as invalid to the reason.
 	Refused map[string]string
-	// Filters check the files that filters name. Pass those of Options.
+	// Filters check the files that filters name. Pass the same map as in Options.
 	Filters map[string]func(Node) error
 }
 
-// ReadFiles reads and checks every file that the document names. The error is an Errors
-// with all problems and their places. The returned contents are consistent even then: a
-// file that fails has its content from Known, as have the files that belong to it, such as
-// the key of a certificate. If Known lacks it, it is missing.
+// ReadFiles reads and checks every file that the document names. The error is an Errors with all problems and their
+// positions. Even then, the returned contents are consistent: a file that fails gets its content from Known, and so do
+// the other files in its group, such as a certificate's key. A file that Known lacks is left out.
 func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 	r := fileReader{o: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{}}
 	good := make([]*fileGroup, 0, len(c.files))
@@ -346,8 +344,8 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 		}
 		good = append(append(good, &c.files[i]), r.readDirectory(c.files[i].files[0])...)
 	}
-	// Groups can share files. A group that passed with the new content of a file can fail
-	// with the previous one.
+	// Groups can share files. When one group reverts a file to its known content, another group that passed with the
+	// new content must be checked again.
 	for suspects := good; len(suspects) > 0; {
 		wrong := map[*fileGroup]bool{}
 		for _, g := range suspects {
@@ -393,7 +391,7 @@ func (c *Config) CheckKeyFile(read func(name string) ([]byte, error), parse func
 	return nil
 }
 
-// HasFiles reports whether no file of the document is missing.
+// HasFiles reports whether contents holds every file that the document names.
 func (c *Config) HasFiles(contents map[string][]byte) bool {
 	for i := range c.files {
 		for _, f := range c.files[i].files {
@@ -405,12 +403,12 @@ func (c *Config) HasFiles(contents map[string][]byte) bool {
 	return true
 }
 
-// fileReader is one reading of all files.
+// fileReader holds the state of one call of ReadFiles.
 type fileReader struct {
 	o        FileOptions
 	contents map[string][]byte
-	failed   map[string]error // errors of reading, by file
-	undone   map[string]bool  // files that went back to their known content in this round
+	failed   map[string]error // read errors, by file name
+	undone   map[string]bool  // files that were reverted to their known content in this round
 	total    int
 	errs     Errors
 }
@@ -428,13 +426,14 @@ func (r *fileReader) read(name string) {
 		return
 	}
 	if known := r.o.Known[name]; known != nil && bytes.Equal(known, text) {
-		r.contents[name] = known // later comparisons of the same memory take no time
+		r.contents[name] = known // comparing a slice with itself later takes no time
 		return
 	}
 	r.contents[name] = append(make([]byte, 0, len(text)), text...) // never nil
 }
 
-// readDirectory reads the certificates in a directory whose listing was read. It returns nil for a file.
+// readDirectory reads the certificates in a directory whose listing has been read. It returns nil if f is not a
+// directory.
 func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 	if !certfile.IsName(f.name) {
 		return nil
@@ -445,7 +444,7 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 		return &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair}
 	}
 	listing := r.o.Known[f.name]
-	if now := r.contents[f.name]; !certfile.IsEmpty(now) { // else it will be undone
+	if now := r.contents[f.name]; !certfile.IsEmpty(now) { // an empty listing is reverted later
 		listing = certfile.KeepKeys(f.name, now, listing, func(cert, key string) bool { return r.right(pair(cert, key), false) })
 		r.contents[f.name] = listing
 	}
@@ -455,7 +454,8 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 	return groups
 }
 
-// right checks a group of files, and records its errors. If the files were a group before, it skips known contents.
+// right checks a group of files, records its errors, and reports whether it is valid. If wasGroup is set, the files
+// were checked together before, so the check is skipped if their contents are unchanged.
 func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 	ok, same := true, wasGroup
 	contents := make([][]byte, len(g.files))
@@ -470,7 +470,7 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 			r.report(f, CodeFileContent, "%s is rejected: %s", f.title(), why)
 			ok = false
 		}
-		ok = ok && contents[i] != nil // else it was undone, and there is none
+		ok = ok && contents[i] != nil // nil if the file was reverted and had no known content
 		same = same && had && bytes.Equal(contents[i], known)
 	}
 	switch {
@@ -490,7 +490,7 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 	return code == ""
 }
 
-// undo gives the files of a group their known contents.
+// undo reverts the files of a group to their known contents.
 func (r *fileReader) undo(g *fileGroup) {
 	for _, f := range g.files {
 		r.undone[f.name] = true

@@ -9,12 +9,13 @@ import (
 	"github.com/cirque-lb/lb/internal/certfile"
 )
 
-// fileKeys are the keys whose values are the names of shared files, apart from the settings of filters.
+// fileKeys are the keys, outside filter settings, whose values name shared files.
 var fileKeys = []string{"file", "cert", "key", "ca", "client_ca", "client_crl"}
 
-// WrittenFiles returns the values of a text that can be names of Config.SharedFiles. It is for a client that must not
-// trust a node to list them, and that knows neither the node's settings nor its filters. So every setting of a filter
-// counts, but a comment or the path of a route does not. An included file that is not YAML has no such values.
+// WrittenFiles returns the values in a text that could be names from Config.SharedFiles. A client uses it to check
+// which files a node may ask for, because it must not trust the node. The client knows neither the node's settings nor
+// its filters, so every filter setting counts as a possible name; comments and route paths do not. An included file
+// that is not valid YAML contributes nothing.
 func WrittenFiles(text []byte) map[string]bool {
 	names := writtenFiles{}
 	for _, p := range parts("", text) {

@@ -207,8 +207,8 @@ var keyHints = map[string]string{
 
 const noUnlimited = "lbd has no unlimited timeouts; write a long one, such as "
 
-// valueHints has the replacements for invalid values, by their
-// place and text. $1 is what the first parentheses hold.
+// valueHints suggests replacements for invalid values. At is the key's path, and Text is a regular expression for the
+// value, whose first group the hint can use as $1.
 var valueHints = []struct{ At, Text, write string }{
 	{"listeners.*.protocol", `udp`, "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},
 	{"listeners.*.protocol", `(?i)(ssl|tls.+)`, "write https or tls to terminate TLS here, or tcp to pass it through"},
@@ -424,18 +424,17 @@ var valueHints = []struct{ At, Text, write string }{
 	{"filter", `(?i)add_header|set_header|proxy_set_header|custom_?headers|response_?headers|request_?headers`, "write headers: { request: { set: { NAME: VALUE } } }"},
 }
 
-// verbatim are the places whose text goes into messages as it stands.
+// verbatim lists the keys whose values are copied into HTTP messages or logs as they are.
 var verbatim = []string{"routes.*.redirect.host", "routes.*.redirect.path", "filters.headers.request.set.*", "filters.headers.request.add.*",
 	"filters.headers.response.set.*", "filters.headers.response.add.*", "filters.rewrite.host", "filters.rewrite.query.set.*",
 	"filters.forward_auth.path", "filters.forward_auth.headers.*", "filters.forward_auth.sign_in",
 	"filters.rate_limit.by", "pools.*.hash.key", "log.fields.*", "routes.*.respond.headers.*", "routes.*.respond.text"}
 
-// variableHints are those of nginx and HAProxy, in this order.
+// variableHints matches the variables of nginx ($host) and of HAProxy (%[src]).
 var variableHints = regexp.MustCompile(`\$\{?(?:arg_\w+|args|client_\w+|cookie_\w+|host|http_\w+|is_args|proxy_\w+|query_string|remote_\w+|request\w*|scheme|server_\w+|ssl_\w+|upstream_\w+|uri)\b\}?` +
 	`|%\[[^\]]+\]`)
 
-// hintForVariable returns the first variable of another proxy in a text that goes out as it
-// stands, or "".
+// hintForVariable returns the first nginx or HAProxy variable in the value of a verbatim key, or "".
 func hintForVariable(place, text string) string {
 	if !strings.ContainsAny(text, "${%") || !slices.Contains(verbatim, place) {
 		return ""
@@ -443,7 +442,8 @@ func hintForVariable(place, text string) string {
 	return variableHints.FindString(text)
 }
 
-// hintForValue returns the table's hint for an invalid value, or otherwise if there is none.
+// hintForValue returns the hint from valueHints for an invalid value. If there is none, it returns the argument
+// otherwise.
 func hintForValue(place, text, otherwise string) string {
 	for _, s := range valueHints {
 		if s.At != place {
@@ -457,9 +457,9 @@ func hintForValue(place, text, otherwise string) string {
 	return otherwise
 }
 
-var compiledHints sync.Map // text of a suggestion -> *regexp.Regexp
+var compiledHints sync.Map // maps an expression to its *regexp.Regexp
 
-// wholeText compiles the expression of a suggestion when it is first used.
+// wholeText compiles a hint's expression on first use, anchored so that it must match the whole value.
 func wholeText(expression string) *regexp.Regexp {
 	re, ok := compiledHints.Load(expression)
 	if !ok {

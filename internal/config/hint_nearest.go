@@ -23,7 +23,7 @@ func nearest(word string, candidates []string) string {
 	return "use one of: " + strings.Join(candidates, ", ")
 }
 
-// maxCompared bounds the length of the words that distance compares, in bytes.
+// maxCompared bounds the length of the words that editDistance compares, in bytes.
 const maxCompared = 64
 
 // editDistance returns the Levenshtein distance, but at most limit.

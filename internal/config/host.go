@@ -6,7 +6,7 @@ import (
 	"strconv"
 )
 
-// Host has the properties of the host that defaults depend on.
+// Host holds the properties of the host that defaults depend on.
 type Host struct {
 	Name   string
 	UID    int
@@ -28,7 +28,7 @@ func (h *Host) fill(c *Config) {
 	setDefault(&c.Admin.Socket, path.Join(n.RunDir, "lbd.sock"))
 	c.Announce.fill(&c.Fastpath)
 	if c.Cluster != nil && !n.Address.IsValid() && !c.Cluster.Bind.Addr().IsUnspecified() {
-		n.Address = c.Cluster.Bind.Addr() // where peers reach us, they reach us
+		n.Address = c.Cluster.Bind.Addr() // the gossip address also serves as the node's address
 	}
 }
 
@@ -47,7 +47,7 @@ func (h *Host) nodeName() string {
 }
 
 func (h *Host) dataDir() string {
-	if h.Getenv != nil { // the other defaults of root need none
+	if h.Getenv != nil { // may be nil for root, whose other defaults need no environment
 		if dir := h.Getenv("LBD_DATA_DIR"); path.IsAbs(dir) {
 			return dir
 		}
@@ -74,7 +74,7 @@ func (h *Host) runDir() string {
 	return h.private("run")
 }
 
-// private is a directory of this user in /tmp. The code that creates it checks the owner.
+// private returns a directory for this user in /tmp. The code that creates it checks the owner.
 func (h *Host) private(what string) string {
 	return path.Join("/tmp", "lbd-"+strconv.Itoa(h.UID), what)
 }

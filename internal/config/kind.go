@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// kindText names the kind of a key's value for readers, with unit, bounds and choices:
-// "duration, 1s to 24h".
+// kindText describes the type of a key's value for the reference, with unit, bounds and choices, such as "duration, 1s
+// to 24h".
 func kindText(t reflect.Type, f field) string {
 	text := plainKind(t, f)
 	switch {
@@ -97,8 +97,8 @@ func scalarKind(t reflect.Type) string {
 	return "text"
 }
 
-// presetOf returns the value that an absent key has, as JSON; nil: it has none, or the
-// field's comment explains it.
+// presetOf returns a key's default as a JSON value. It returns nil if there is no default, or if only the field's
+// comment describes it.
 func presetOf(t reflect.Type, f field) any {
 	preset := f.preset
 	if preset == "" {
@@ -119,7 +119,7 @@ func presetOf(t reflect.Type, f field) any {
 	return preset
 }
 
-// zeroText writes the zero value as a document does, if a document can write it.
+// zeroText returns the zero value as a document would write it, or "" if a document cannot write it.
 func zeroText(t reflect.Type, f field) string {
 	scalar := t.Kind() != reflect.String && t.Kind() != reflect.Slice && scalarReader(t) != nil
 	for word, value := range f.words {

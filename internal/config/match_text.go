@@ -10,7 +10,8 @@ import (
 
 // This file renders the conditions of a route in one line, for operators and as the label of its metrics.
 
-// MatchKey identifies a route in another process. It has all values of the conditions, so it must not be displayed.
+// MatchKey identifies a route across processes. It includes all values in the conditions, which can be secrets, so it
+// must not be displayed.
 func MatchKey(m Match) string {
 	return renderMatch(m, func(name, value string) string { return name + "=" + value })
 }
@@ -20,7 +21,7 @@ func MatchText(m Match) string {
 	return renderMatch(m, func(name, _ string) string { return name })
 }
 
-// ConditionsText returns the when and unless of a filter, as MatchText does.
+// ConditionsText formats a filter's when and unless conditions, as MatchText does.
 func ConditionsText(c *FilterConditions) string {
 	var parts []string
 	add := func(key string, list []Match) {
@@ -44,8 +45,9 @@ func (r *Route) LogName() string {
 	return "route:" + LineIn(r.File, r.Line)
 }
 
-// MatchLabel names a route in metrics. It does not depend on the place of the route in the configuration. If MatchText omits
-// values, the pool tells routes apart. A long label ends in a checksum of the whole text.
+// MatchLabel names a route in metrics. The label does not depend on the route's position in the configuration. If
+// MatchText omits values, the pool's name is added to tell routes apart. A long label is shortened, and ends in a
+// checksum of the whole text.
 func MatchLabel(r *Route) string {
 	if r.Name != "" {
 		return r.Name
@@ -62,7 +64,7 @@ func MatchLabel(r *Route) string {
 	return strings.ToValidUTF8(text[:maxLabel-len(end)], "") + end
 }
 
-// renderMatch renders a route condition, with pair for headers, query parameters and cookies.
+// renderMatch formats a route's conditions. pair formats each header, query parameter and cookie.
 func renderMatch(m Match, pair func(name, value string) string) string {
 	parts := conditionTexts(&m.Conditions, pair)
 	if len(m.Listener) > 0 {

@@ -11,31 +11,32 @@ import (
 
 // Options configures Parse.
 type Options struct {
-	File string // name of the document in errors; "": none
-	// Objects is the name in errors of the second document of ParseWith.
+	File string // the document's name in errors; may be empty
+	// Objects is the name that errors use for the second document of ParseWith.
 	Objects string
-	// Filters has a check for the settings of each filter. Other filters are errors. Nil:
-	// filters are not checked.
+	// Filters maps each filter's name to a function that checks its settings. A filter that is not in the map is an
+	// error. If the map is nil, filters are not checked.
 	Filters map[string]func(Node) error
-	// Host determines some defaults; nil: the host and user of this process.
+	// Host determines some defaults. If it is nil, the host and user of this process apply.
 	Host *Host
-	// Notes receives warnings about valid settings that are probably mistakes, such as a route
-	// that no request can reach. Nil: no such checks.
+	// Notes receives warnings about valid settings that are probably mistakes, such as a route that no request can
+	// reach. If it is nil, these checks are skipped.
 	Notes *Errors
-	// Previous is an earlier result with the same Filters, or nil. Routes, pools and certificates whose text
-	// is unchanged are taken from it, which only saves time and memory.
+	// Previous is an earlier result that was parsed with the same Filters, or nil. Routes, pools and certificates whose
+	// text is unchanged are reused from it. This saves time and memory, and does not change the result.
 	Previous *Config
 }
 
-// objectSections are the sections that an adopted document owns; the others
-// are settings of the node and live in its file.
+// objectSections are the sections that belong to the shared configuration after an adoption. The others are the node's
+// settings, and stay in its file.
 var objectSections = []string{"acme", "include", "listeners", "routes", "pools", "services", protectSection}
 
-// protectSection is the only one of them that the file of a node supplies while the document lacks it, so that
-// no node loses its blocks by an adoption or an upgrade.
+// protectSection is the only object section that a node takes from its own file when the shared configuration lacks it.
+// That way, no node loses its blocks through an adoption or an upgrade.
 const protectSection = "protect"
 
-// settingsBeside returns the test for the sections of a node's file that apply beside a document with objects.
+// settingsBeside returns a function that reports whether a section of the node's file applies alongside the given
+// shared configuration.
 func settingsBeside(objects []byte) func(key string) bool {
 	shared := Protect(objects) != nil
 	return func(key string) bool {
@@ -49,9 +50,9 @@ func Parse(data []byte, o Options) (*Config, error) {
 	return parseBy(o, func(p *parse) { p.readFiles(parts(o.File, data), func(string) section { return readIt }) })
 }
 
-// ParseWith reads the node's settings from one document (o.File) and the objects from another
-// (o.Objects). It ignores objects in the first document, except a protect that the second one lacks, and refuses
-// settings in the second.
+// ParseWith reads the node's settings from one document (o.File) and the objects from another (o.Objects). It ignores
+// objects in the first document, except for a protect section if the second has none. Settings in the second document
+// are errors.
 func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	applies := settingsBeside(objects)
 	return parseBy(o, func(p *parse) {
@@ -70,8 +71,8 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	})
 }
 
-// parseBy returns the configuration that read decodes. If some routes do not parse apart from their
-// document, it reads the documents again as a whole, unless they are too large for that.
+// parseBy returns the configuration that read decodes. For speed, routes are first parsed apart from the rest of their
+// document. If that fails, it parses the documents again as a whole, unless they are too large for that.
 func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
 	if o.Previous != nil && (o.Notes == nil || o.Previous.noted != nil) { // see notePools
@@ -79,7 +80,7 @@ func parseBy(o Options, read func(*parse)) (*Config, error) {
 	}
 	read(p)
 	c, err := p.finish()
-	if p.skips && (err != nil || p.needsAll || !c.checksPiecesLike(o.Previous)) { // errors need the places of all pieces
+	if p.skips && (err != nil || p.needsAll || !c.checksPiecesLike(o.Previous)) { // errors need the positions of all pieces
 		p = newParse(o)
 		read(p)
 		c, err = p.finish()
@@ -96,7 +97,7 @@ func parseBy(o Options, read func(*parse)) (*Config, error) {
 	return whole.finish()
 }
 
-// section is the treatment of a top-level key.
+// section says how to treat a top-level key.
 type section int
 
 const (
@@ -106,24 +107,24 @@ const (
 	mainOnly
 )
 
-// parse is one reading of a configuration out of one or two documents.
+// parse holds the state for reading one configuration from one or two documents.
 type parse struct {
 	options Options
 	config  *Config
 	shape   *shape
 	places  map[any]Node
-	failed  map[ast.Node]bool // values with an error; they get no second one
+	failed  map[ast.Node]bool // values that already have an error, so that they get no second one
 	partial bool              // a document was not read to its end
 	errs    Errors
 
 	open       func(file string, text []byte) (*document, *Error)
 	routeFiles []routeFile // in the order of their routes
-	unreadable *Error      // of routeList.parse
+	unreadable *Error      // the error from routeList.parse, if any
 
-	known    map[textDigest]*checkedPiece // of Options.Previous
+	known    map[textDigest]*checkedPiece // the pieces from Options.Previous
 	pieces   map[any]*placedPiece         // by *Pool or *CertificateFiles
 	skips    bool                         // the parser has skipped known pieces
-	needsAll bool                         // a limit may reject the document with them
+	needsAll bool                         // the skipped pieces may exceed a limit, so a full parse is needed
 }
 
 func newParse(o Options) *parse {
@@ -134,7 +135,7 @@ func newParse(o Options) *parse {
 	return p
 }
 
-// read decodes the sections of a document that choose wants. It returns the routes that it left as text.
+// read decodes the sections of a document that choose selects. It returns the routes, which it leaves as unparsed text.
 func (p *parse) read(into *Config, from part, choose func(key string) section) (routes *routeList) {
 	doc, err := p.open(from.file, from.text)
 	if err != nil {
@@ -223,10 +224,9 @@ func (c *Config) Listener(name string) *Listener {
 // ID is the backend's identity in a pool.
 func (b Backend) ID(pool string) lb.BackendID { return lb.BackendID{Pool: pool, Address: b.Address} }
 
-// Files returns the names of the files whose contents the workers need, sorted and without
-// repetition: certificates, keys, CAs, and the files of filters that Options.Filters checked.
-// The names are those of the document, so relative ones refer to its directory. The cluster
-// key is not among them, because only the supervisor reads it.
+// Files returns the names of the files whose contents the workers need, sorted and without duplicates: certificates,
+// keys, CAs, and the files of filters that Options.Filters checked. The names are as written in the document, so
+// relative ones refer to its directory. The cluster key is not among them, because only the supervisor reads it.
 func (c *Config) Files() []string {
 	names := map[string]bool{}
 	for _, l := range c.Listeners {

@@ -8,28 +8,29 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// checkedPiece is the result for the text of a piece. Later configurations share it, so it never changes.
+// checkedPiece is the decoded and validated form of a piece: the text of one pool or certificate entry. Later
+// configurations share it, so it never changes.
 type checkedPiece struct {
-	pool        *Pool // nil: it is a certificate
+	pool        *Pool // nil if the piece is a certificate
 	certificate CertificateFiles
 	tokens      int
-	line        int         // to which the places in files refer
-	files       []fileGroup // that it names
+	line        int         // the line at which the piece began when the positions in files were recorded
+	files       []fileGroup // the files that the piece names
 }
 
-// placedPiece is a piece of the documents that a parse reads.
+// placedPiece is a piece together with its position in the documents being parsed.
 type placedPiece struct {
 	*checkedPiece
 	digest textDigest
 	file   string
 	line   int
-	shared bool // it is from Options.Previous, and has no places
+	shared bool // reused from Options.Previous, so the parse has no positions for its fields
 }
 
-// isKnown is the omitter of a parse.
+// isKnown is the omitter for a parse: it reports whether Options.Previous has a piece with this text.
 func (p *parse) isKnown(text string) bool { return p.known[digestOf(text)] != nil }
 
-// addPieces inserts the pools and certificates that the parser has skipped, and notes the text of the others.
+// addPieces inserts the pools and certificates that the parser has skipped, and records the text of the others.
 func (p *parse) addPieces(into *Config, doc *document) {
 	tokens := len(doc.tokenLines)
 	for _, list := range doc.pieces {
@@ -52,7 +53,8 @@ func (p *parse) addPieces(into *Config, doc *document) {
 	}
 }
 
-// place returns the pieces of a list, or nil. The last one has no digest, because no other shows where it ends.
+// place returns the pieces of a list, or nil. The last piece gets no digest, because no following piece marks where it
+// ends.
 func (p *parse) place(doc *document, n ast.Node) (all []placedPiece) {
 	list := doc.pieces[n]
 	all = slices.Grow(all, len(list))
@@ -104,8 +106,8 @@ func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
 // isShared reports whether a pool or certificate was checked for an earlier configuration.
 func (p *parse) isShared(object any) bool { return p.pieces[object] != nil && p.pieces[object].shared }
 
-// pieceFiles appends the files of a checked *Pool or *CertificateFiles, which list returns unless the object is
-// shared. It keeps the object for the next parse.
+// pieceFiles appends the files that a checked *Pool or *CertificateFiles names. It gets them from list, unless the
+// object is reused from an earlier configuration. It also keeps the object for the next parse.
 func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGroup) []fileGroup {
 	p := v.pieces[object]
 	if p == nil {
@@ -133,7 +135,7 @@ func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGr
 	return all
 }
 
-// checksPiecesLike reports whether the settings are equal on which the checks of pieces depend.
+// checksPiecesLike reports whether two configurations agree on the settings that affect how pieces are validated.
 func (c *Config) checksPiecesLike(other *Config) bool {
 	return c.ProxyHeaders == other.ProxyHeaders && (c.ACME.DNS == nil) == (other.ACME.DNS == nil)
 }

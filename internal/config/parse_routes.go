@@ -8,19 +8,19 @@ import (
 	"strings"
 )
 
-// maxRoutes bounds the routes of all files together, as the tag of Config.Routes does for one.
+// maxRoutes bounds the routes in all files together. The tag on Config.Routes sets the same limit for a single file.
 const maxRoutes = 100_000
 
-// routeFile has the routes of one file, either decoded or as text.
+// routeFile holds the routes of one file, either decoded or still as text.
 type routeFile struct {
 	name    string // for Route.File
 	decoded []*Route
-	nodes   []Node // the places of decoded, for notes
+	nodes   []Node // the YAML nodes of decoded, for notes
 	list    *routeList
 }
 
-// routes checks the routes of all files, and sets Config.Routes. It takes those with unchanged text from
-// Options.Previous, so that a change of one route reads one route.
+// routes checks the routes of all files, and sets Config.Routes. Routes whose text is unchanged are reused from
+// Options.Previous, so that editing one route parses only that route.
 func (v *validator) routes() {
 	known := v.previousRoutes()
 	var all []*Route
@@ -41,7 +41,8 @@ func (v *validator) routes() {
 	v.config.Routes = all
 }
 
-// tooManyRoutes reports an error at the first route of a file that has no room.
+// tooManyRoutes reports whether a file has more than room routes. If so, it records an error at the first route over
+// the limit.
 func (v *validator) tooManyRoutes(f routeFile, room int) bool {
 	const message = "all files together have more than %d routes"
 	switch {
@@ -100,7 +101,7 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 			r.text = digestOf(f.list.textOf(from+i, from+i+1))
 		}
 	}
-	// Only the check of canaries needs these places later. Notes find theirs with placeIn.
+	// Only the canary check needs these positions later. Notes look theirs up with placeIn.
 	if !slices.ContainsFunc(routes, func(r *Route) bool { return r.Promote != nil }) {
 		for at := range d.places {
 			delete(v.places, at)
@@ -117,14 +118,15 @@ func digestOf(text string) textDigest {
 	return textDigest{maphash.String(digestSeeds[0], text), maphash.String(digestSeeds[1], text)}
 }
 
-// isSelfContained reports whether another document can share a route. The ID of a canary depends on its
-// pool, and errors in files need the current line.
+// isSelfContained reports whether a later configuration can reuse a route. It cannot if the route has a canary, whose
+// ID depends on its pool, or names files, whose errors need the current line.
 func (r *Route) isSelfContained() bool {
 	return r.Promote == nil && r.Files == nil && !r.MatchesByFile() && !r.respondsWithFile() &&
 		!slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return len(f.files) > 0 })
 }
 
-// previousRoutes returns the routes of Options.Previous that need no new check of their own values.
+// previousRoutes returns the routes in Options.Previous whose own values need not be validated again, by the digest of
+// their text.
 func (v *validator) previousRoutes() map[textDigest]*Route {
 	previous := v.options.Previous
 	if previous == nil || previous.ProxyHeaders != v.config.ProxyHeaders {
@@ -139,7 +141,7 @@ func (v *validator) previousRoutes() map[textDigest]*Route {
 	return known
 }
 
-// isStillValid reports whether this document has all that a route of another one refers to.
+// isStillValid reports whether this document still has everything that a reused route refers to.
 func (v *validator) isStillValid(r *Route) bool {
 	noPool := func(name string) bool { return v.poolOf[name] == nil }
 	if r.Pool != "" && noPool(r.Pool) || slices.ContainsFunc(r.Split, func(s WeightedRef) bool { return noPool(s.Pool) }) {
@@ -166,11 +168,11 @@ func (v *validator) isStillValid(r *Route) bool {
 	return true
 }
 
-// isFurtherListener reports whether splitListeners has made a name.
+// isFurtherListener reports whether splitListeners generated this name for an additional bind address, as in web:8080.
 func isFurtherListener(name string) bool { return strings.Contains(name, ":") }
 
-// movedTo returns a route as its text would be decoded at another place. An unchanged route stays the same
-// pointer, by which workers recognize it.
+// movedTo returns the route with its position set to file and line. If nothing changes, it returns the same pointer,
+// which is how workers recognise an unchanged route.
 func (r *Route) movedTo(file string, line int) *Route {
 	split := slices.ContainsFunc(r.Match.Listener, isFurtherListener)
 	if r.File == file && r.Line == line && !split {

@@ -2,9 +2,9 @@ package config
 
 import "slices"
 
-// Program has the properties of an executable on which the meaning of a configuration depends.
+// Program holds the properties of an executable that affect the meaning of a configuration.
 type Program struct {
-	Processes        int      // the default of workers.processes
+	Processes        int      // the default for workers.processes
 	Checks, Discover []string // the values that check.func and discover.func can have
 }
 

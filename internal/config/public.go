@@ -5,9 +5,8 @@ import (
 	"strings"
 )
 
-// rules names the rule that a document broke, by the error's code. Each text is
-// constant: it is what logs, events and read-only surfaces show of an Error, whose
-// Message, Hint and Excerpt may quote a secret of the document.
+// rules maps each error code to a constant description of the broken rule. Logs, events and read-only APIs show only
+// this text, because an Error's Message, Hint and Excerpt may quote a secret from the document.
 var rules = map[string]string{
 	CodeSyntax:     "this is not valid YAML",
 	CodeTooLarge:   "the document is too large",
@@ -79,8 +78,7 @@ var rules = map[string]string{
 	CodeFragments:       "listeners or services that share an address treat fragments differently",
 }
 
-// Public is the error without values of the document: its place, its code and the
-// rule that the document broke.
+// Public returns the error without any values from the document: its position, its code and the rule that was broken.
 func (e *Error) Public() string {
 	rule, known := rules[e.Code]
 	switch {
@@ -94,7 +92,7 @@ func (e *Error) Public() string {
 	return e.place() + e.Code + " " + rule
 }
 
-// maxPublic bounds how many errors Public of Errors lists.
+// maxPublic bounds how many errors Errors.Public lists.
 const maxPublic = 10
 
 // Public lists the errors as Error.Public does, in one line, with "; " between them.

@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// Schema returns the JSON Schema (2020-12) of a document, made from the structs and tags
-// that Parse uses and from the comments of their fields. The title of each key is the kind
-// of its value. With filters (as in Options), the schema contains their settings; without,
-// it accepts any filter. Parse checks more than a schema can express.
+// Schema returns the JSON Schema (2020-12) of a document. It is built from the structs and tags that Parse uses, and
+// from the comments on their fields. Each key's title describes the type of its value. If filters is given (as in
+// Options), the schema includes their settings; otherwise it accepts any filter. Parse checks more than a schema can
+// express.
 func Schema(filters map[string]func(Node) error) []byte {
 	b := schemaBuilder{defs: map[string]object{}, filters: filters}
 	root := b.structure(reflect.TypeFor[Config]())
@@ -31,7 +31,7 @@ type schemaBuilder struct {
 	filters map[string]func(Node) error
 }
 
-// structure is a mapping with known keys.
+// structure returns the schema of a struct: a mapping with known keys.
 func (b *schemaBuilder) structure(t reflect.Type) object {
 	s := shapeOf(t)
 	properties := object{}
@@ -91,7 +91,8 @@ func (b *schemaBuilder) value(t reflect.Type, f field) object {
 	panic("config: no schema for " + t.String())
 }
 
-// filter is a filter's name, or a mapping of the name to the settings, with its conditions.
+// filter returns the schema of a filter: either its name, or a mapping from the name to its settings, plus its
+// conditions.
 func (b *schemaBuilder) filter() object {
 	name, settings := object{"type": "string"}, object{"type": "object", "minProperties": 1, "maxProperties": 3}
 	if b.filters == nil {
@@ -113,10 +114,10 @@ func (b *schemaBuilder) filter() object {
 	return object{"anyOf": []object{name, settings}}
 }
 
-// reference puts a struct under $defs once.
+// reference adds a struct to $defs if it is not there yet, and returns a reference to it.
 func (b *schemaBuilder) reference(t reflect.Type) object {
 	if _, ok := b.defs[t.Name()]; !ok {
-		b.defs[t.Name()] = object{} // a type that holds itself ends here
+		b.defs[t.Name()] = object{} // stops the recursion for a type that contains itself
 		def := b.structure(t)
 		if short := shapeOf(t).short; short != nil {
 			def = object{"anyOf": []object{b.field(t.FieldByIndex(short.index).Type, *short), def}}
@@ -134,7 +135,7 @@ func sized(out object, f field, of string) object {
 	return out
 }
 
-// scalarSchema describes a type that is read from a scalar; nil: the type is none.
+// scalarSchema describes a type that is read from a YAML scalar. It returns nil for other types.
 func scalarSchema(t reflect.Type, f field) object {
 	if scalarReader(t) == nil {
 		return nil
@@ -166,7 +167,7 @@ func scalarSchema(t reflect.Type, f field) object {
 	return out
 }
 
-// integerSchema has the bounds, or the choices when the tags list them.
+// integerSchema describes an integer with its bounds, and with its choices if the tags list any.
 func integerSchema(f field) object {
 	out := object{"type": "integer"}
 	if f.low != "" {

@@ -18,16 +18,16 @@ type ACMESettings struct {
 	// CA that issues the certificates: `letsencrypt`, `staging` or the URL of an ACME directory. Browsers
 	// do not trust `staging`, the test CA of Let's Encrypt. By using a CA you accept its terms of service.
 	Directory string `yaml:"directory" default:"letsencrypt"`
-	// PEM file with CAs that verify the server of `directory`. Default: the CAs of the system.
+	// PEM file with the CAs that sign the ACME server's own certificate. Default: the system's CAs.
 	CA string `yaml:"ca"`
 	// Credentials for CAs that issue only to customers (external account binding).
 	EAB *ACMEBinding `yaml:"eab"`
 	// Certificate profile, such as `tlsserver` or `shortlived`. Default: the CA's default profile, or
 	// `shortlived` for IP addresses at Let's Encrypt.
 	Profile string `yaml:"profile"`
-	// How lbd creates the DNS records by which the CA verifies domains (DNS-01). Wildcards need them.
-	// For other domains the CA connects to port 80 or 443 if this fails, and first for those on demand.
-	// Default: the CA connects to port 80 or 443.
+	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this.
+	// Other domains use DNS first, and fall back to a challenge on port 80 or 443; on-demand domains try the port
+	// first. Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `yaml:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
 	// orders a certificate when the first client requests the domain. Default: off.
@@ -37,30 +37,31 @@ type ACMESettings struct {
 // ACMEOnDemand selects the domains that get a certificate on demand: those that `ask` or `domains`
 // permits.
 type ACMEOnDemand struct {
-	// URL that decides about a domain. Before each order and renewal, lbd sends a GET request with
-	// `domain=NAME` in the query. Status 2xx permits the domain, and 4xx rejects it.
+	// URL that decides whether a domain may get a certificate. Before each order and renewal, lbd sends a GET request
+	// with `domain=NAME` in the query. Status 2xx permits the domain, and 4xx rejects it.
 	Ask string `yaml:"ask"`
-	// Permitted domains. `*.apps.example` permits all names with one more label.
+	// Domains that may get a certificate. `*.apps.example` permits a.apps.example, but not a.b.apps.example.
 	Domains []string `yaml:"domains" range:"1..1000"`
-	// Largest number of new domains per hour, on all nodes together. Clients can request any name,
-	// so one client gets half of what the others leave.
+	// Maximum number of new domains per hour, on all nodes together. Because clients can request any name, a single
+	// client may use only half of what the other clients have left.
 	PerHour int `yaml:"per_hour" default:"50" range:"1..10000"`
 }
 
-// Lists reports whether Domains permits a domain in lower case.
+// Lists reports whether Domains permits a domain, which must be in lower case.
 func (d *ACMEOnDemand) Lists(domain string) bool {
 	_, parent, _ := strings.Cut(domain, ".")
 	return slices.Contains(d.Domains, domain) || slices.Contains(d.Domains, "*."+parent)
 }
 
-// ACMERecords selects how lbd creates and removes TXT records. If there are two ways, it uses both.
+// ACMERecords selects how lbd creates and removes TXT records. If both methods are set, it uses both.
 type ACMERecords struct {
 	// DNS server that accepts dynamic updates (RFC 2136).
 	RFC2136 *DNSUpdate `yaml:"rfc2136"`
-	// Program in the directory of the configuration file. lbd runs it with the arguments `add` or
-	// `remove`, the name of the record, and its value. If that name has a CNAME, it gets the target.
+	// Program that creates and removes the records. It must be in the directory of the configuration file. lbd runs it
+	// with three arguments: `add` or `remove`, the record's name, and its value. If the name is a CNAME, the program
+	// gets the CNAME's target instead.
 	Exec string `yaml:"exec"`
-	// Time between the creation of a record and the request to the CA, for secondary DNS servers.
+	// Delay between creating a record and asking the CA to verify it, so that secondary DNS servers can catch up.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..10m"`
 }
 
@@ -72,11 +73,11 @@ type DNSUpdate struct {
 	Key string `yaml:"key"`
 	// File with the secret of the TSIG key, in base64.
 	KeyFile string `yaml:"key_file"`
-	// Algorithm of the TSIG key. Default: the first one for which the server has the key, except `hmac-md5`.
+	// Algorithm of the TSIG key. Default: the first of these that the server accepts for the key, except `hmac-md5`.
 	Algorithm string `yaml:"algorithm" one:"hmac-sha256|hmac-sha512|hmac-sha384|hmac-sha224|hmac-sha1|hmac-md5"`
 }
 
-// ACMEBinding has the credentials of an external account binding.
+// ACMEBinding holds the credentials for an external account binding.
 type ACMEBinding struct {
 	// Key identifier that the CA assigned.
 	ID string `yaml:"id" need:"true"`
@@ -95,35 +96,33 @@ func (a *ACMESettings) URL() string {
 	return a.Directory
 }
 
-// Names among the files of a configuration for what lbd obtains by ACME. No file can have
-// them.
+// Pseudo file names under which a configuration's files hold what lbd obtains by ACME. No real file can have them.
 const (
 	acmePrefix   = "\x00acme "
 	formerPrefix = "\x00acme-former "
-	// ACMEFile has the answers to the challenges of the CA, as an ACMEAnswers in JSON.
+	// ACMEFile holds the answers to the CA's challenges, as an ACMEAnswers in JSON.
 	ACMEFile = "\x00acme"
 )
 
-// NotIssued is the subject of the self-signed certificate that stands for one from a CA until the
-// first order ends.
+// NotIssued is the subject of the self-signed certificate that is served until the CA has issued the first real one.
 const NotIssued = "lbd: not issued yet"
 
-// FormerFile returns the name of a certificate from a CA that no listener lists any more. Clients
-// get it for the domains of its successor, until that one is issued.
+// FormerFile returns the pseudo file name of an ACME certificate that no listener lists any more. It is still served
+// for the domains that it shares with its replacement, until the replacement is issued.
 func FormerFile(domains []string) string { return formerPrefix + strings.Join(domains, " ") }
 
 // ACMEAnswers is what a worker needs to answer the challenges of the CA.
 type ACMEAnswers struct {
-	// Thumbprint of the account key (RFC 7638), which is part of each answer.
+	// Thumbprint is the account key's thumbprint (RFC 7638), which is part of each answer.
 	Thumbprint string `json:"thumbprint,omitempty"`
-	// TLS has the key authorization of each TLS-ALPN-01 challenge in progress, by domain or IP address.
+	// TLS maps each domain or IP address with a TLS-ALPN-01 challenge in progress to its key authorization.
 	TLS map[string]string `json:"tls,omitempty"`
-	// Domains of orders on demand in progress, which no listener lists.
+	// Domains lists the domains of on-demand orders in progress. No listener lists them.
 	Domains []string `json:"domains,omitempty"`
 }
 
-// Files returns the names of the certificate and its key among the files of a configuration. A
-// certificate from ACME is one file with both.
+// Files returns the names of the certificate and its key among a configuration's files. For an ACME certificate, one
+// pseudo file holds both.
 func (f CertificateFiles) Files() (cert, key string) {
 	if len(f.ACME) == 0 {
 		return f.Cert, f.Key
@@ -132,11 +131,10 @@ func (f CertificateFiles) Files() (cert, key string) {
 	return name, name
 }
 
-// IsObtained reports whether a name among the files of a configuration belongs to no file, but to
-// something that lbd obtains by ACME.
+// IsObtained reports whether a name is a pseudo file for something that lbd obtains by ACME.
 func IsObtained(name string) bool { return strings.HasPrefix(name, ACMEFile) }
 
-// FileTitle returns the name of a file of a configuration for operators.
+// FileTitle returns a file's name as operators should see it. Pseudo files get a readable description.
 func FileTitle(name string) string {
 	if names, ok := strings.CutPrefix(name, acmePrefix); ok {
 		return "acme: [" + strings.ReplaceAll(names, " ", ", ") + "]"
@@ -226,7 +224,7 @@ func (v *validator) acmeRecords(r *ACMERecords) {
 	if r.Exec == "" && r.RFC2136 == nil {
 		v.errorf(&v.config.ACME.DNS, CodeACME, "add rfc2136 or exec", "acme.dns has no way to create records")
 	}
-	if strings.Contains(r.Exec, "/") || r.Exec == "." || r.Exec == ".." { // other nodes of the cluster can set it
+	if strings.Contains(r.Exec, "/") || r.Exec == "." || r.Exec == ".." { // restricted, because other nodes of the cluster can set it
 		v.errorf(&r.Exec, CodeACME, "write only the file name", "exec: %q is not a program in the directory of the configuration file", r.Exec)
 	}
 	if u := r.RFC2136; u != nil {

@@ -13,12 +13,12 @@ type AnnounceSettings struct {
 
 // L2Settings selects the networks in which nodes answer for VIPs.
 type L2Settings struct {
-	// Network interfaces in the networks of the VIPs.
+	// Network interfaces that are attached to the VIPs' networks.
 	Interfaces []string `yaml:"interfaces" need:"true" range:"1..64"`
 }
 
-// fill sets the default of fastpath.interfaces: packets to the VIPs arrive at the interfaces
-// that answer for them, and at those of unnumbered routers.
+// fill sets the default of fastpath.interfaces. Packets to VIPs arrive at the interfaces that answer ARP for them, and
+// at the interfaces that lead to unnumbered routers.
 func (a AnnounceSettings) fill(f *FastpathSettings) {
 	if len(f.Interfaces) > 0 {
 		return

@@ -18,30 +18,30 @@ type BGPSettings struct {
 
 // BGPPeer is a router.
 type BGPPeer struct {
-	// IP address of the router. lbd connects to its port 179, and listens on no port itself.
+	// IP address of the router. lbd connects to port 179 on the router, and does not listen for BGP itself.
 	Address netip.Addr `yaml:"address"`
 	// Interface with a link to the router, instead of `address` (unnumbered BGP). lbd finds the link-local
 	// IPv6 address of the router, and announces IPv4 VIPs with an IPv6 next hop (RFC 8950).
 	Interface string `yaml:"interface"`
 	// AS number of the router.
 	AS uint32 `yaml:"as" need:"true" range:"1..4294967294"`
-	// File with the password of the session (TCP MD5, RFC 2385), which the router has as well.
+	// File with the session's password (TCP MD5, RFC 2385). The router needs the same password.
 	PasswordFile string `yaml:"password_file"`
-	// Detect failures within 1.5 s by BFD, which the router must support. Without it, a router
-	// sends traffic to a dead node for up to 90 s.
+	// Detect failures within 1.5 s with BFD, which the router must support. Without it, a router sends traffic to a
+	// dead node for up to 90 s.
 	BFD bool `yaml:"bfd"`
 	// Time between two BFD packets. The router may ask for a longer one.
 	BFDInterval time.Duration `yaml:"bfd_interval" default:"300ms" range:"50ms..5s"`
-	// Intervals without a BFD packet after which the router removes the routes. They survive a pause of the
-	// supervisor that is one interval shorter.
+	// Number of intervals without a BFD packet after which the router removes the routes. The supervisor can pause for
+	// one interval less than this without losing them.
 	BFDMultiplier int `yaml:"bfd_multiplier" default:"5" range:"2..255"`
-	// Communities of the routes, such as `65000:100` or `65000:1:2`.
+	// BGP communities to attach to the routes, such as `65000:100` or `65000:1:2`.
 	Communities []string `yaml:"communities" range:"0..32"`
 	// Set this if the router is more than one hop away.
 	Multihop bool `yaml:"multihop"`
-	// Address of this node for the session. Default: selected by the kernel.
+	// Source address of this node in the session. Default: selected by the kernel.
 	Source netip.Addr `yaml:"source"`
-	// VIPs that this router gets, as addresses or networks. Default: all.
+	// VIPs to announce to this router, as addresses or networks. Default: all.
 	VIPs []string `yaml:"vips" range:"1..256"`
 }
 
@@ -58,7 +58,7 @@ func (p BGPPeer) Selects(vip netip.Addr) bool {
 	return len(p.VIPs) == 0 || slices.ContainsFunc(p.VIPs, func(text string) bool { return addressOrNetwork(text).Contains(vip) })
 }
 
-// addressOrNetwork returns the zero Prefix if the text is neither.
+// addressOrNetwork parses an address or a network. It returns the zero Prefix if the text is neither.
 func addressOrNetwork(text string) netip.Prefix {
 	if a, err := netip.ParseAddr(text); err == nil {
 		return plainPrefix(netip.PrefixFrom(a, a.BitLen()))
@@ -88,7 +88,7 @@ func (v *validator) bgp(b *BGPSettings) {
 		case !v.has(&p.Address):
 			v.errorf(p, CodeMissing, "add address, or interface for unnumbered BGP", "address is missing")
 			continue
-		case !p.Address.IsValid(): // reported
+		case !p.Address.IsValid(): // the decoder has reported it
 			continue
 		case p.Address.IsUnspecified() || p.Address.IsMulticast():
 			v.errorf(&p.Address, CodeAddress, "", "%s is not the address of a router", p.Address)

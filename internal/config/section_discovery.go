@@ -8,37 +8,37 @@ import (
 	"strings"
 )
 
-// Discovery finds backends of a pool besides those that it lists, in exactly one source.
+// Discovery finds backends for a pool, in addition to those that the pool lists. It has exactly one source.
 type Discovery struct {
-	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again
-	// at least every 10 s. Without `servers`, it is resolved as the host resolves it.
+	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again at least every 10 s.
+	// Without `servers`, lbd uses the host's resolver configuration.
 	DNS string `yaml:"dns"`
-	// Name of SRV records, which give ports, weights and priorities. Targets with a worse
-	// priority are backups.
+	// Name of SRV records, which give ports, weights and priorities. Targets that do not have the best priority are
+	// backups.
 	SRV string `yaml:"srv"`
-	// File with a list of backends, as under `backends`. It is read again after each change.
+	// File with a list of backends, in the same form as `backends`. lbd reads it again after each change.
 	File string `yaml:"file"`
-	// URL of a list of backends, in JSON or YAML as under `backends`. It is requested every 5 s. The
-	// last list applies while the server sends none. The status and logs show the URL, so it must not
-	// have a secret.
+	// URL that returns a list of backends, as JSON or YAML in the same form as `backends`. lbd requests it every 5 s,
+	// and keeps the last list while the server returns none. The status and logs show the URL, so it must not contain a
+	// secret.
 	HTTP string `yaml:"http"`
 	// Service in Consul. Its instances are backends unless one of their checks is critical.
 	Consul *ConsulService `yaml:"consul"`
-	// Keys in etcd with a prefix. Each value is an address, or backends as under `backends`.
+	// Keys in etcd that share a prefix. Each value is an address, or a list in the same form as `backends`.
 	Etcd *EtcdKeys `yaml:"etcd"`
-	// Service in Kubernetes. Its ready endpoints are backends, and those that terminate are backups. The
-	// token needs the permission to list and watch `endpointslices`.
+	// Service in Kubernetes. Its ready endpoints are backends, and terminating endpoints are backups. The token needs
+	// permission to list and watch `endpointslices`.
 	Kubernetes *KubernetesService `yaml:"kubernetes"`
-	// Containers of Docker with a label, while they run and are not unhealthy.
+	// Docker containers with a label. They are backends while they are running and not unhealthy.
 	Docker *DockerContainers `yaml:"docker"`
-	// Name of a source that your own Go program has in `daemon.Program.Discover`.
+	// Name of a source that your own Go program defines in `daemon.Program.Discover`.
 	Func string `yaml:"func" json:",omitzero"`
-	// DNS servers. Default: those of /etc/resolv.conf.
+	// DNS servers for `dns` and `srv`. Default: the servers in /etc/resolv.conf.
 	Servers []netip.AddrPort `yaml:"servers" range:"0..8"`
-	// URL of the API of `consul`, `etcd`, `kubernetes` or `docker`, also `unix:/PATH`. With several, the
-	// next one is used when one fails. Default: the API on this host, or that of the pod's cluster.
+	// API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`. If you list several, lbd moves to the
+	// next when one fails. Default: the API on this host, or the API of the pod's cluster.
 	URL []string `yaml:"url" range:"0..8"`
-	// File with the token for the API or the server of `http`. For `etcd`, it has `USER:PASSWORD`.
+	// File with the token for the API, or for the `http` server. For `etcd`, it contains `USER:PASSWORD`.
 	TokenFile string `yaml:"token_file"`
 	// PEM file with the CAs that sign the server's certificate. Default: the system's CAs.
 	CA string `yaml:"ca"`
@@ -47,7 +47,7 @@ type Discovery struct {
 	// PEM file with the private key of the client certificate.
 	Key string `yaml:"key"`
 
-	UDP bool `yaml:"-"` // the source selects the port, and only UDP services use the pool
+	UDP bool `yaml:"-"` // set if the source selects the port and only UDP services use the pool
 }
 
 // ConsulService selects instances of a service in Consul.
@@ -72,12 +72,11 @@ type KubernetesService struct {
 	Service string `yaml:"service" need:"true" short:"true"`
 	// Namespace of the service. Default: the namespace of lbd's pod, or `default`.
 	Namespace string `yaml:"namespace"`
-	// Name of the port, or its number at the pods. Default: the only TCP port, or for UDP services the only
-	// UDP port.
+	// Name of the port, or its number on the pods. Default: the only TCP port, or for UDP services the only UDP port.
 	Port string `yaml:"port"`
 }
 
-// DockerContainers selects containers of Docker.
+// DockerContainers selects Docker containers.
 type DockerContainers struct {
 	// Label of the containers, with or without a value. It alone is enough: `docker: edge.pool=shop`.
 	Label string `yaml:"label" need:"true" short:"true"`
@@ -134,7 +133,7 @@ func (d Discovery) String() string {
 	return strings.Join(parts, " ")
 }
 
-// Sources returns the sources of a pool's backends: one for each host name, and that of discover.
+// Sources returns the sources of a pool's backends: one for each host name, plus Discover if it is set.
 func (p *Pool) Sources() []Discovery {
 	var all []Discovery
 	for _, name := range p.Names {
@@ -146,16 +145,16 @@ func (p *Pool) Sources() []Discovery {
 	return all
 }
 
-// FoundFile is the name of the discovered backends among the files of a configuration. No
-// file can have this name.
+// FoundFile is the pseudo file name under which a configuration's files hold the discovered backends. No real file can
+// have this name.
 const FoundFile = "\x00found"
 
-// MaxBackends is the maximum number of backends of a pool, and of a source of backends.
+// MaxBackends is the maximum number of backends in a pool, and in a discovery source.
 const MaxBackends = 10_000
 
-// ParseBackends reads a list of backends, in the form of a pool's backends, from the file of
-// a discovery. It skips unusable entries, and returns an error for each in skipped. A text without
-// any usable entry, such as an error page, is no list: then err is an Errors.
+// ParseBackends reads a discovery source's list of backends, which has the same form as a pool's backends. It skips
+// unusable entries, and returns an error for each in skipped. If no entry is usable, as with an error page, the text is
+// not a list at all, and err is an Errors.
 func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, err error) {
 	p := newParse(Options{File: file})
 	doc, problem := (&document{file: file, flat: true}).read(text)

@@ -10,18 +10,19 @@ import (
 
 // Folder is the action of a route that serves files.
 type Folder struct {
-	// Absolute path of the folder. It stands for the prefix in `match.path`: with `/static`, a request for /static/a.css
-	// gets a.css in this folder. Each node needs its own copy, which `workers.user` can read.
+	// Absolute path of the folder. It replaces the prefix in `match.path`: with the prefix `/static`, a request for
+	// /static/a.css gets a.css in this folder. Each node needs its own copy, which `workers.user` must be able to read.
 	Root string `yaml:"root" need:"true" short:"true"`
-	// File that a request for a folder gets. lbd never lists a folder.
+	// File to serve when a request names a folder. lbd never lists a folder's contents.
 	Index string `yaml:"index" default:"index.html"`
-	// File below `root` that replaces missing ones, for a single-page application. Default: they get a 404.
+	// File below `root` to serve in place of missing files, for a single-page application. Default: missing files get a
+	// 404.
 	Fallback string `yaml:"fallback"`
 
-	named fileName // Root with its place
+	named fileName // Root and its position in the document
 }
 
-// ErrorAt returns an error with the place of the root.
+// ErrorAt returns an error at the position of Root in the document.
 func (f *Folder) ErrorAt(message, hint string) *Error {
 	e := f.named.at
 	e.Code, e.Message, e.Hint = CodeFileRead, message, hint
@@ -39,8 +40,8 @@ func IsServable(name string) bool {
 	return fs.ValidPath(name) && !strings.Contains(name, "\x00")
 }
 
-// FolderPrefixes returns the paths that stand for the root of the route's folder, the longest first. There are none if
-// a filter of the route rewrites the path, because its result is then the name of the file.
+// FolderPrefixes returns the path prefixes that map to the root of the route's folder, longest first. There are none if
+// a filter of the route rewrites the path, because the rewritten path is then the file name.
 func (r *Route) FolderPrefixes() (all []string) {
 	if r.hasRole(RewritesPath) {
 		return nil
@@ -75,9 +76,9 @@ func (v *validator) folder(f *Folder) {
 	}
 }
 
-// noteOpenFolders reports a route that serves, to everybody, a folder that another route guards.
+// noteOpenFolders reports a route that serves a folder to everybody although another route guards it.
 func (v *validator) noteOpenFolders() {
-	open := map[string][]int{} // the positions of routes by their root
+	open := map[string][]int{} // route indices, by root folder
 	for i, r := range v.config.Routes {
 		if r.Files != nil && !r.hasRole(Authorizes|RewritesPath) && len(r.Match.Client) == 0 {
 			open[r.Files.Root] = append(open[r.Files.Root], i)
@@ -114,8 +115,8 @@ func (r *Route) wholeFolderAt() []string {
 	return r.FolderPrefixes()
 }
 
-// SecretFiles returns the files and directories with keys, passwords or private data that the document names, as it
-// names them. No served folder may contain one.
+// SecretFiles returns the files and directories that hold keys, passwords or private data, as the document names them.
+// No served folder may contain one.
 func (c *Config) SecretFiles() []string {
 	all := []string{c.Node.DataDir, c.Node.RunDir}
 	for _, settings := range []any{c.Cluster, c.ACME, c.Announce} {
@@ -151,7 +152,7 @@ func (c *Config) SecretFiles() []string {
 	return slices.DeleteFunc(all, func(name string) bool { return name == "" })
 }
 
-// appendSecrets appends the values of the keys below v that are named like key_file and token_file.
+// appendSecrets appends the values of all keys below v whose names end in _file, such as key_file and token_file.
 func appendSecrets(all []string, v reflect.Value) []string {
 	switch v = reflect.Indirect(v); v.Kind() {
 	case reflect.Slice:

@@ -17,7 +17,7 @@ const (
 	ListenHTTP  ListenerProtocol = "http"  // HTTP/1.1 and HTTP/2 with prior knowledge on one port
 	ListenHTTPS ListenerProtocol = "https" // TLS with ALPN h2 and http/1.1
 	ListenTCP   ListenerProtocol = "tcp"   // a byte stream to Pool
-	ListenTLS   ListenerProtocol = "tls"   // a byte stream in TLS, to Pool or to a pool of ServerNames
+	ListenTLS   ListenerProtocol = "tls"   // a byte stream over TLS, to Pool or to a pool in ServerNames
 )
 
 // HasRoutes reports whether clients send requests, which routes match. Other protocols are byte
@@ -27,82 +27,85 @@ func (p ListenerProtocol) HasRoutes() bool { return p != ListenTCP && p != Liste
 // Listener is an address that the workers serve.
 type Listener struct {
 	Name string         `yaml:"-"`
-	Bind netip.AddrPort `yaml:"-"` // the element of Binds, of which Parse leaves one
+	Bind netip.AddrPort `yaml:"-"` // the only element of Binds, once Parse has split the listener
 
-	// IP address and port, or several. ":80" accepts IPv4 and IPv6 on all addresses of the host. Each
-	// address after the first one is a listener of its own in `lbctl` and in metrics, such as `web:8080`.
+	// IP address and port to listen on, or a list of them. ":80" accepts IPv4 and IPv6 on all addresses of the host.
+	// Each address after the first appears as a separate listener in `lbctl` and in metrics, such as `web:8080`.
 	Binds []netip.AddrPort `yaml:"bind" need:"true" range:"1..64"`
-	// Protocol of the clients. `http` and `https` accept HTTP/1.1 and HTTP/2, and `tcp` forwards a byte
-	// stream to `pool`. `tls` does the same for any protocol over TLS, and decrypts the stream.
+	// Protocol that clients speak. `http` and `https` accept HTTP/1.1 and HTTP/2. `tcp` forwards a byte stream to
+	// `pool`. `tls` decrypts any protocol over TLS, and forwards it in the same way.
 	Protocol ListenerProtocol `yaml:"protocol" default:"http" one:"http|https|tcp|tls"`
 	// Certificates and client authentication, for protocols `https` and `tls`.
 	TLS *ServerTLS `yaml:"tls"`
-	// Filters for all requests of the listener, also those without a route. They run before the filters
-	// of the route, and have the keys of `routes[].filters`, except `cache`. On `tcp` and `tls`, only `access`
-	// and other filters that decide about connections.
+	// Filters for all requests to this listener, including those that match no route. They run before the route's
+	// filters, and have the same keys as `routes[].filters`, except `cache`. `tcp` and `tls` listeners permit only
+	// filters that apply to connections, such as `access`.
 	Filters []FilterSpec `yaml:"filters"`
-	// Time limits of all requests of the listener. A key in the `timeout` of a route overrides the same key here.
+	// Timeouts for all requests to this listener. A key in a route's `timeout` overrides the same key here.
 	Timeout RouteTimeout `yaml:"timeout"`
 	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. For `http` and `https`.
 	HTTP2 bool `yaml:"http2" default:"true"`
-	// Maximum number of concurrent requests on a connection of HTTP/2 or HTTP/3. Most clients queue further
-	// ones, but Java's HttpClient fails them. A new value applies to new connections.
+	// Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection. Most clients queue further requests,
+	// but Java's HttpClient fails them. A new value applies only to new connections.
 	Streams int `yaml:"streams" default:"250" range:"1..10000"`
-	// Order of GOAWAY and the last responses when an HTTP/2 connection drains. Most clients need `last`, and the `fetch`
-	// of Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or `Accept-Language: *`.
+	// Whether a draining HTTP/2 connection sends GOAWAY before or after its last responses. Most clients need `last`,
+	// but `fetch` in Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or
+	// `Accept-Language: *`.
 	Goaway Goaway `yaml:"goaway" default:"auto" one:"auto|first|last"`
-	// Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by
-	// `Alt-Svc`. For protocol `https`.
+	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. For protocol
+	// `https`.
 	HTTP3 bool `yaml:"http3"`
-	// Handshakes of HTTP/3.
+	// Settings for HTTP/3 handshakes.
 	QUIC *QUIC `yaml:"quic"`
-	// Accept the PROXY protocol, versions 1 and 2, from load balancers in front.
+	// Accept the PROXY protocol, versions 1 and 2, from load balancers in front of lbd.
 	ProxyProtocol *ProxyProtocol `yaml:"proxy_protocol"`
 	// Pool that receives the connections, for protocols `tcp` and `tls`.
 	Pool string `yaml:"pool"`
-	// Pools by the server name (SNI) that the client sends, for protocol `tls`. `*.db.example` matches
-	// all names below db.example. Other clients get `pool`; without it, their connections are closed.
+	// Pool for each server name (SNI) that clients send, for protocol `tls`. `*.db.example` matches all names below
+	// db.example. Other connections go to `pool`, or are closed if that is not set.
 	ServerNames map[string]string `yaml:"server_names" range:"1..100000"`
-	// Pools that get connections with these server names (SNI) without decryption, for protocols
-	// `https` and `tls`. `*.vpn.example` matches all names below vpn.example. A `tls` listener without
-	// `tls` decrypts nothing, and `pool` gets all other connections.
+	// Pool for each server name (SNI) whose connections are forwarded without decryption. For protocols `https` and
+	// `tls`. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no `tls` section
+	// decrypts nothing, and sends all other connections to `pool`.
 	Passthrough map[string]string `yaml:"passthrough" range:"1..100000"`
-	// Maximum number of open connections of each address on this node, below `limits.connections`.
+	// Maximum number of open connections to each of the listener's addresses on this node. `limits.connections` applies
+	// as well.
 	Connections int `yaml:"connections" words:"unlimited=0" range:"0..10000000"`
-	// Treatment of IP fragments to a VIP. `drop` discards them. `hash` accepts them: nodes are then
-	// selected by address without the port, so one node gets all connections of a client.
-	// Listeners and services at one address need the same value.
+	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but nodes are then selected by
+	// address alone, so one node gets all connections from a client. Listeners and services that share an address need
+	// the same value.
 	Fragments Fragments `yaml:"fragments" default:"drop" one:"drop|hash"`
-	// Send backends the normalized path: without `//`, `/../` and unneeded escapes such as `%61`.
-	// Routes match the normalized path in any case. For `http` and `https`.
+	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
+	// the normalized path. For `http` and `https`.
 	Normalize bool `yaml:"normalize"`
-	// Time without data in both directions after which a connection without HTTP is closed. While output waits for
-	// the client, `limits.body_rate` applies instead.
+	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction. While output is
+	// waiting for the client, `limits.body_rate` applies instead.
 	IdleTimeout time.Duration `yaml:"idle_timeout" default:"1h" range:"1s..720h"`
-	// Time without a request after which an HTTP connection is closed. Default: 75s for HTTP/1, and 5m for HTTP/2
-	// and HTTP/3. A connection of HTTP/3 ends up to 11s later, or after 1m without a packet.
+	// Time without a request after which an HTTP connection is closed. An HTTP/3 connection closes up to 11s later, or
+	// after 1m without a packet. Default: 75s for HTTP/1, and 5m for HTTP/2 and HTTP/3.
 	KeepaliveTimeout time.Duration `yaml:"keepalive_timeout" range:"1s..24h"`
-	// Time in which a client must send the whole head of a request. For the first request of HTTP/1 it begins with
-	// the connection, or after the handshake of TLS, which has 10s of its own. Default: 10s.
+	// Time within which a client must send all headers of a request. For the first HTTP/1 request, it starts when the
+	// connection opens, or when the TLS handshake ends. The handshake has its own limit of 10s. Default: 10s.
 	HeadTimeout time.Duration `yaml:"head_timeout" range:"1s..1h"`
-	// Clients that receive interim responses such as 103 Early Hints. `h2` selects clients of
-	// HTTP/2, because some HTTP/1 clients take a 103 for the final response.
+	// Clients that receive interim responses such as 103 Early Hints. `h2` selects only HTTP/2 clients, because some
+	// HTTP/1 clients mistake a 103 for the final response.
 	EarlyHints EarlyHints `yaml:"early_hints" default:"h2" one:"h2|all|off"`
-	// Reaction to an HTTP/1 client that closes its sending side after a request. `abort` cancels
-	// the request, because a client that has gone sends the same FIN; `serve` sends the response.
+	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because
+	// this looks the same as a client that has left. `serve` sends the response.
 	HalfClose HalfClose `yaml:"half_close" default:"abort" one:"abort|serve"`
-	// Congestion control of TCP for new connections, such as `cubic`. `auto` is BBR if the kernel permits it, and otherwise
-	// the default of the host. HTTP/3 always uses NewReno.
+	// TCP congestion control for new connections, such as `cubic`. `auto` selects BBR if the kernel permits it, and
+	// otherwise the host's default. HTTP/3 always uses NewReno.
 	CongestionControl string `yaml:"congestion_control" default:"auto" range:"1..15"`
 }
 
-// WrittenName returns the name in the document, which the listeners for all addresses of `bind` have in common.
+// WrittenName returns the listener's name as written in the document. For example, it is "web" for both web and
+// web:8080.
 func (l *Listener) WrittenName() string {
 	name, _, _ := strings.Cut(l.Name, ":")
 	return name
 }
 
-// HalfClose selects the effect of a client's FIN behind its whole request.
+// HalfClose selects what happens when a client sends a FIN after a complete request.
 type HalfClose string
 
 // The values of half_close.
@@ -131,41 +134,42 @@ const (
 	EarlyHintsOff EarlyHints = "off"
 )
 
-// Fragments selects the treatment of IP fragments to a VIP.
+// Fragments selects what happens to IP fragments to a VIP.
 type Fragments string
 
 // The values of fragments.
 const (
 	FragmentsDrop Fragments = "drop"
-	FragmentsHash Fragments = "hash" // accepted: the owner of a packet depends on addresses only
+	FragmentsHash Fragments = "hash" // accept them, and select a packet's owner by its addresses alone
 )
 
 // ServerTLS is the TLS side of an https or tls listener.
 type ServerTLS struct {
-	// Certificates, selected by the server name (SNI). Clients without SNI get the first. They are
-	// required, unless a Go program supplies them.
+	// Certificates, selected by the server name (SNI). Clients without SNI get the first. This key is required, unless
+	// a Go program supplies the certificates.
 	Certificates []CertificateFiles `yaml:"certificates" range:"1..100000"`
 	// PEM file with CAs for client certificates. Clients must present a certificate that one of
 	// them signed.
 	ClientCA string `yaml:"client_ca"`
-	// With `optional`, clients without a certificate are served too. One that is presented must still be valid.
+	// Whether clients must present a certificate. With `optional`, clients without one are served too, but a
+	// certificate that is presented must still be valid.
 	ClientAuth string `yaml:"client_auth" default:"required" one:"required|optional"`
-	// File with revocation lists of the CAs in `client_ca`, in PEM or DER. When it changes, the connections of
-	// revoked certificates are closed.
+	// File with the revocation lists of the CAs in `client_ca`, in PEM or DER. When it changes, lbd closes the
+	// connections that use revoked certificates.
 	ClientCRL string `yaml:"client_crl"`
-	// Reject handshakes for a server name (SNI) that no certificate has. A client without SNI then needs a
-	// certificate for the IP address.
+	// Reject handshakes whose server name (SNI) matches no certificate. A client without SNI is then accepted only if
+	// the listener has a certificate for its own IP address.
 	StrictSNI bool `yaml:"strict_sni"`
 	// Oldest TLS version that clients can use.
 	MinVersion string `yaml:"min_version" default:"1.2" one:"1.2|1.3"`
-	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`.
-	// Clients that offer only others are rejected. With `postgresql`, the listener also accepts the
-	// negotiation of PostgreSQL before the handshake, and its cancel requests.
-	// Default: no protocol is negotiated.
+	// Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`. Clients that offer only
+	// other protocols are rejected. With `postgresql`, the listener also accepts PostgreSQL's TLS negotiation before
+	// the handshake, and its cancel requests. Default: no protocol is negotiated.
 	ALPN []string `yaml:"alpn" range:"1..16"`
 }
 
-// Expanded returns the certificates with those of each directory in its place. files is a result of ReadFiles.
+// Expanded returns the certificates, with each directory replaced by the certificates in it. files is a result of
+// ReadFiles.
 func (t *ServerTLS) Expanded(files map[string][]byte) []CertificateFiles {
 	all := make([]CertificateFiles, 0, len(t.Certificates))
 	for _, f := range t.Certificates {
@@ -174,7 +178,7 @@ func (t *ServerTLS) Expanded(files map[string][]byte) []CertificateFiles {
 			continue
 		}
 		for cert, key := range certfile.Pairs(f.Directory, files[f.Directory]) {
-			if files[cert] != nil && files[key] != nil { // or else ReadFiles has reported it
+			if files[cert] != nil && files[key] != nil { // otherwise ReadFiles has reported an error
 				all = append(all, CertificateFiles{Cert: cert, Key: key})
 			}
 		}
@@ -189,21 +193,21 @@ type CertificateFiles struct {
 	Cert string `yaml:"cert"`
 	// PEM file with the private key of the certificate. Default: the key is in `cert`.
 	Key string `yaml:"key"`
-	// Directory of certificates, instead of `cert` and `key`. The key of a.pem is in a.key, a.pem.key or the file itself.
-	// A subdirectory can have fullchain.pem and privkey.pem. lbd follows new and removed files.
+	// Directory of certificates, instead of `cert` and `key`. The key for a.pem is in a.key, a.pem.key or a.pem itself.
+	// A subdirectory can hold fullchain.pem and privkey.pem. lbd notices when files are added or removed.
 	Directory string `yaml:"directory"`
 	// Domains and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`.
 	// Until it is issued, clients get a self-signed certificate.
 	ACME []string `yaml:"acme" range:"1..100"`
 }
 
-// QUIC configures the handshakes of HTTP/3.
+// QUIC configures HTTP/3 handshakes.
 type QUIC struct {
-	// Serve GET, HEAD and OPTIONS of returning clients one round trip earlier (0-RTT). An attacker can
+	// Serve GET, HEAD and OPTIONS requests from returning clients one round trip earlier (0-RTT). An attacker can
 	// replay such a request, so backends get it with `Early-Data: 1`, and may respond with 425.
 	EarlyData bool `yaml:"early_data"`
-	// When new clients must prove their address, which takes one round trip. `auto`: while a thread has
-	// 512 unfinished handshakes.
+	// When new clients must prove their address, which costs one round trip. With `auto`, they must do so while a
+	// thread has 512 unfinished handshakes.
 	Retry QUICRetry `yaml:"retry" default:"auto" one:"auto|always"`
 }
 
@@ -227,36 +231,35 @@ type Service struct {
 	Name string `yaml:"-"`
 
 	// VIP and port of the service. It can have a range of ports, such as `192.0.2.10:30000-30100`, or port 0 for all
-	// ports that nothing else binds. Packets to these keep their port, also with `nat`.
+	// ports that nothing else binds. In both cases packets keep their destination port, even with `nat`.
 	Bind ServiceBind `yaml:"bind" need:"true"`
 	// Transport protocol.
 	Protocol string `yaml:"protocol" default:"tcp" one:"tcp|udp"`
-	// Encapsulation of packets to backends. `gue` is UDP, `ipip` is IP in IP, and `l2` is none, for
-	// backends in the same LAN. `nat` translates addresses and ports instead: backends need no
-	// agent, see the address of a node, and reply through that node.
+	// How packets reach the backends. `gue` encapsulates them in UDP, and `ipip` in IP. `l2` sends them without
+	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need no
+	// agent, but they see a node's address instead of the client's, and reply through that node.
 	Forward string `yaml:"forward" default:"gue" one:"ipip|gue|l2|nat"`
-	// `client` sends all flows of a client address to one backend. Default: each flow is
-	// assigned by addresses and ports.
+	// With `client`, all flows from one client address go to the same backend. Default: each flow is assigned by its
+	// addresses and ports.
 	Affinity string `yaml:"affinity" one:"client"`
-	// Time after its last packet for which a client keeps its backend although the pool changes.
-	// It needs `affinity: client`.
+	// How long after its last packet a client keeps its backend, even if the pool changes. It needs `affinity: client`.
 	AffinityTimeout time.Duration `yaml:"affinity_timeout" default:"5m" range:"1s..18h"`
-	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends.
-	// Default: 30s for UDP, and 2h4m for TCP, which outlasts the usual interval of keepalives.
+	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends. Default: 30s for
+	// UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
 	IdleTimeout time.Duration `yaml:"idle_timeout" range:"1s..168h"`
 	// Pool that receives the packets.
 	Pool string `yaml:"pool" need:"true"`
-	// Treatment of IP fragments. `drop` discards them. `hash` accepts them: all flows of a client
-	// then go to one backend, and the service must be the only one of its protocol at its
-	// address, unless all are UDP services with the same `pool` and `forward`, other than `nat`.
+	// What to do with IP fragments. `drop` discards them. `hash` accepts them, and all flows from a client then go to
+	// one backend. With `hash`, no other service of the same protocol may share the address. The exception is UDP
+	// services that all have the same `pool` and the same `forward`, which must not be `nat`.
 	Fragments Fragments `yaml:"fragments" default:"drop" one:"drop|hash"`
 }
 
-// splitListeners makes a listener of each address, so that other code has one address per
-// listener. Routes of the first one match all of them.
+// splitListeners turns each bind address into its own listener, so that other code sees one address per listener.
+// Routes that name the original listener match all of them.
 func (c *Config) splitListeners() {
 	var all []*Listener
-	more := map[string][]string{} // names of the further listeners
+	more := map[string][]string{} // names of the added listeners, by original name
 	for _, l := range c.Listeners {
 		for i, bind := range l.Binds {
 			one := *l
@@ -278,7 +281,7 @@ func (c *Config) splitListeners() {
 			names = append(names, more[name]...)
 		}
 		if len(names) > len(r.Match.Listener) {
-			wider := *r // Options.Previous may have r
+			wider := *r // copy it, because Options.Previous may share r
 			wider.Match.Listener, c.Routes[i] = names, &wider
 		}
 	}

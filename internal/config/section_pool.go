@@ -28,25 +28,25 @@ type Pool struct {
 	Protocol PoolProtocol `yaml:"protocol" default:"http1" one:"http1|http2|grpc"`
 	// TLS to the backends; `{}` uses the defaults. Default: no TLS.
 	TLS *ClientTLS `yaml:"tls"`
-	// Load-balancing algorithm. `ewma` uses the backends in turn, and avoids busy, slow and failing ones. `maglev` and `ring_hash`
-	// are consistent hashing by `hash`. `first` uses one backend at a time, for a single writer: the
-	// first healthy one of the list, with backups last. When that changes, the connections to the others close.
-	// With a check of the role `primary`, the serving backend stays while it passes.
+	// Load-balancing algorithm. `ewma` uses the backends in turn, but avoids busy, slow and failing ones. `maglev` and
+	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for a single writer: it uses only the first
+	// healthy backend in the list, with backups last. When it switches to another backend, it closes the connections to
+	// the others. If the check requires the role `primary`, the current backend stays in use as long as it passes.
 	Balance string `yaml:"balance" default:"ewma" one:"ewma|round_robin|least_request|random|maglev|ring_hash|first"`
-	// Key of consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
+	// Key for consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `yaml:"hash"`
-	// Load at which `maglev` and `ring_hash` send a key to another backend. It is a multiple of a backend's share of the
-	// requests in progress, such as `1.25x`. Default: a key always keeps its backend.
+	// Load above which `maglev` and `ring_hash` send a key to another backend. For example, with `1.25x` a backend
+	// takes at most 1.25 times its fair share of the requests in progress. Default: a key always keeps its backend.
 	BoundedLoad Factor `yaml:"bounded_load" range:"1x..1000x"`
 	// Cookie that keeps each client on the same backend. Its name alone is enough:
 	// `sticky: edge`. Default: no sticky sessions.
 	Sticky *Sticky `yaml:"sticky"`
-	// Connections to the backends.
+	// Limits and timeouts for connections to the backends.
 	Connections PoolLimits `yaml:"connections"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	SlowStart time.Duration `yaml:"slow_start" range:"0s..1h"`
-	// Minimum share of healthy backends; below it, others get requests as well. Backups come first;
-	// without backups, all backends get requests. This protects the healthy ones from overload.
+	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first;
+	// without backups, it uses all backends, healthy or not. This protects the healthy ones from overload.
 	Panic Share `yaml:"panic" words:"off=0%"`
 	// Active health check. Default: none, and every backend counts as healthy.
 	Check *Check `yaml:"check"`
@@ -54,27 +54,27 @@ type Pool struct {
 	Outlier OutlierPolicy `yaml:"outlier"`
 	// Backends of the pool. An address or host name alone is enough for each: `["10.0.1.1:8080", "app2:8080"]`.
 	Backends []*Backend `yaml:"backends" range:"0..10000"`
-	// Discovery of further backends by DNS, from a file, an HTTP server or a registry.
+	// Source of additional backends: DNS, a file, an HTTP server or a registry.
 	Discover *Discovery `yaml:"discover"`
 	// Pool that gets the requests and connections while this one has no healthy backend. Default: none.
 	Fallback string `yaml:"fallback"`
-	// Send a PROXY header, as text (`v1`) or binary (`v2`), with the client's address on each connection. Requests of
-	// different clients then never share a connection. Default: no PROXY header.
+	// Send the client's address in a PROXY header on each connection. `v1` is the text format, and `v2` the binary one.
+	// Requests from different clients then never share a connection. Default: no PROXY header.
 	ProxyProtocol string `yaml:"proxy_protocol" one:"v1|v2"`
-	// Source address of connections and checks to the backends. Default: selected by the kernel.
+	// Source address for connections and checks to the backends. Default: selected by the kernel.
 	Bind netip.Addr `yaml:"bind"`
 
-	Names []string `yaml:"-"` // the addresses under backends that have a host name
+	Names []string `yaml:"-"` // the entries in backends that have a host name
 
-	hasProxyKeys bool // it sets a key that services ignore
+	hasProxyKeys bool // the pool sets a key that services ignore
 }
 
 // ClientTLS configures TLS to backends.
 type ClientTLS struct {
 	// PEM file with the CAs that sign the backends' certificates. Default: the system's CAs.
 	CA string `yaml:"ca"`
-	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` is the host of each
-	// request. Default: the host of the backend.
+	// Name that the backends' certificates must contain, which lbd also sends (SNI). `"{host}"` uses the host of each
+	// request. Default: the backend's host name.
 	ServerName string `yaml:"server_name"`
 	// PEM file with the client certificate that the proxy presents.
 	Cert string `yaml:"cert"`
@@ -84,7 +84,7 @@ type ClientTLS struct {
 	Insecure bool `yaml:"insecure"`
 }
 
-// hostPlaceholder is the only placeholder of ClientTLS.ServerName.
+// hostPlaceholder is the only placeholder that ClientTLS.ServerName accepts.
 const hostPlaceholder = "{host}"
 
 // NamedByHost reports whether the server name is the host of each request. t may be nil.
@@ -94,20 +94,20 @@ func (t *ClientTLS) NamedByHost() bool { return t != nil && t.ServerName == host
 type HashKey struct {
 	// Request header whose value selects the backend.
 	Header string `yaml:"header"`
-	// Cookie whose value selects the backend. The first request of a client lacks it, so the second
-	// one may go to another backend; `sticky` prevents this.
+	// Cookie whose value selects the backend. A client's first request lacks the cookie, so its second request may go
+	// to a different backend; `sticky` prevents this.
 	Cookie string `yaml:"cookie"`
 	// Select the backend by the client's address.
 	Client bool `yaml:"client"`
 	// Text with placeholders that selects the backend, such as `{path}` or `{query.token|header.authorization}`.
-	// Requests without any of its values are spread at random.
+	// Requests in which all placeholders are empty are spread at random.
 	Key string `yaml:"key"`
-	// Regular expression (RE2) with one group, which selects the part of the value that counts. A value
-	// in which it does not match counts as a whole.
+	// Regular expression (RE2) with one group, which selects the part of the value to hash. If it does not match, the
+	// whole value is hashed.
 	Regex string `yaml:"regex"`
 
-	Template *placeholder.Template `yaml:"-" json:"-"` // of Key
-	Pattern  *regexp.Regexp        `yaml:"-" json:"-"` // of Regex
+	Template *placeholder.Template `yaml:"-" json:"-"` // the parsed Key
+	Pattern  *regexp.Regexp        `yaml:"-" json:"-"` // the compiled Regex
 }
 
 // Sticky configures sticky sessions.
@@ -117,61 +117,64 @@ type Sticky struct {
 	Cookie string `yaml:"cookie" need:"true" short:"true"`
 	// Time without a request after which a session ends. Default: until the browser closes.
 	MaxAge time.Duration `yaml:"max_age" range:"1m..720h"`
-	// Time for which a draining backend keeps its sessions. Then their clients get other backends,
-	// and `drain.timeout` begins for the requests in progress.
+	// How long a draining backend keeps its sessions. After that, their clients move to other backends, and
+	// `drain.timeout` starts for the requests in progress.
 	DrainTimeout time.Duration `yaml:"drain_timeout" default:"15s" range:"0s..24h"`
 }
 
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
-	// Maximum number of open connections per backend, from all worker processes of a node. With `http2` and `grpc`,
-	// each thread can open at least one. If the key is omitted, the default applies to each process, and tunnels, TCP
-	// connections and responses of unknown length, such as event streams, do not count.
+	// Maximum number of open connections per backend, summed over all worker processes of a node. With `http2` and
+	// `grpc`, each thread can always open one. If you omit the key, the limit is looser: the default applies to each
+	// process separately, and does not count tunnels, TCP connections or responses of unknown length, such as event
+	// streams.
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
-	// Time that a request waits when a limit is reached; then it gets a 503. Requests also wait for a backend to return
-	// during this much of an outage.
+	// How long a request waits when a limit is reached, before it gets a 503. When an outage begins, requests also wait
+	// for a backend to return, until the outage has lasted this long.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
-	// Maximum number of concurrent requests per backend, from all worker processes of a node. 0: no limit.
+	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
 	Requests int `yaml:"requests" range:"0..1000000"`
-	// Find a limit of concurrent requests while the backends are overloaded. The rest then wait in lbd, and regular visitors
-	// go first. `requests` and `per_backend` replace it.
+	// Limit concurrent requests automatically while the backends are overloaded. Excess requests then wait in lbd,
+	// where regular visitors go first. Setting `requests` or `per_backend` replaces this limit.
 	Adaptive bool `yaml:"adaptive" json:",omitzero"`
 	// Maximum number of idle connections per backend and worker process.
 	Idle int `yaml:"idle" default:"1024" range:"0..100000"`
-	// Idle connections per backend and worker process that are opened in advance.
+	// Number of idle connections to open in advance, per backend and worker process.
 	MinIdle int `yaml:"min_idle" range:"0..1000"`
 	// Time after which an idle connection is closed. A shorter time that a backend announces
 	// (Keep-Alive header) takes precedence.
 	IdleTimeout time.Duration `yaml:"idle_timeout" default:"60s" range:"1s..24h"`
 	// Age after which a connection gets no new requests, shortened at random by up to 10 %.
 	MaxAge time.Duration `yaml:"max_age" default:"5m" range:"1s..24h"`
-	// Time to open a connection, with the TLS handshake.
+	// Timeout for opening a connection, including the TLS handshake.
 	ConnectTimeout time.Duration `yaml:"connect_timeout" default:"2s" range:"1ms..5m"`
 
-	DefaultPerBackend bool `yaml:"-"` // the document omits per_backend
+	DefaultPerBackend bool `yaml:"-"` // set if the document omits per_backend
 }
 
 // Check is an active health check.
 type Check struct {
-	// Path of an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis and func.
+	// Path to request in an HTTP check. A check has exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis
+	// and func.
 	HTTP string `yaml:"http"`
 	// Check that the backend accepts a TCP connection.
 	TCP bool `yaml:"tcp"`
-	// Send a datagram, which is empty without `send`. "Port unreachable" fails the check; no reply fails it only with `receive`.
+	// Check the backend with a UDP datagram, which is empty unless `send` is set. An ICMP "port unreachable" fails the
+	// check. A missing reply fails it only if `receive` is set.
 	UDP bool `yaml:"udp" json:",omitzero"`
-	// Name for a DNS query by UDP, which must get the response code NOERROR.
+	// Name to look up in a DNS check over UDP. The response code must be NOERROR.
 	DNS string `yaml:"dns" json:",omitzero"`
-	// Service name of a gRPC health check; "" is the whole server.
+	// Service name for a gRPC health check; "" checks the whole server.
 	GRPC *string `yaml:"grpc"`
-	// Sign in to MySQL or MariaDB. The user alone is enough: `mysql: lbd_check`.
+	// Log in to MySQL or MariaDB. The user alone is enough: `mysql: lbd_check`.
 	MySQL *MySQLCheck `yaml:"mysql"`
-	// Sign in to PostgreSQL. The user alone is enough: `postgres: lbd_check`.
+	// Log in to PostgreSQL. The user alone is enough: `postgres: lbd_check`.
 	Postgres *PostgresCheck `yaml:"postgres"`
 	// Send PING to Redis or Valkey. The role alone is enough: `redis: primary`.
 	Redis *RedisCheck `yaml:"redis"`
-	// Name of a check that your own Go program has in `daemon.Program.Checks`.
+	// Name of a check that your own Go program defines in `daemon.Program.Checks`.
 	Func string `yaml:"func" json:",omitzero"`
-	// Status codes of a healthy backend, for `http`.
+	// Status codes that count as healthy, for `http`.
 	Expect Statuses `yaml:"expect" default:"200-299"`
 	// Request method, for `http`.
 	Method string `yaml:"method" default:"GET" one:"GET|HEAD|OPTIONS|POST"`
@@ -180,37 +183,39 @@ type Check struct {
 	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"` it is also the
 	// server name, for all checks with TLS. Default: the backend's name or address.
 	Host string `yaml:"host"`
-	// Further headers of the request, for `http` and `grpc`. Diffs and reports do not show their values.
+	// Additional request headers, for `http` and `grpc`. Diffs and reports do not show their values.
 	Headers map[string]string `yaml:"headers" range:"0..32"`
-	// Text to send after the connection is open, for `tcp`; or as the datagram of `udp`.
+	// Text to send once a `tcp` check has connected, or in the datagram of a `udp` check.
 	Send string `yaml:"send" range:"1..4096"`
-	// Text that the first 64 KiB of the reply must contain, for `tcp`; or its first 1200 bytes, for `udp`.
+	// Text that the reply must contain, in its first 64 KiB for `tcp` or its first 1200 bytes for `udp`.
 	Receive string `yaml:"receive" range:"1..4096"`
-	// Dialogue in place of `send` and `receive`, for `tcp`. Each step sends first, and then receives. `udp` can have one step.
+	// Dialogue in place of `send` and `receive`, for `tcp`. Each step first sends and then receives. A `udp` check can
+	// have only one step.
 	Steps []CheckStep `yaml:"steps" range:"1..16"`
-	// Port that is checked. At another port than that of the backend, the pool's `protocol`, `tls`
-	// and `proxy_protocol` do not apply. Default: the port of the backend.
+	// Port to check. If it differs from the backend's port, the pool's `protocol`, `tls` and `proxy_protocol` do not
+	// apply to the check. Default: the backend's port.
 	Port int `yaml:"port" range:"1..65535"`
-	// IP address that is checked. Default: the address of the backend.
+	// IP address to check. Default: the backend's address.
 	Address netip.Addr `yaml:"address"`
-	// Use TLS for the check of a pool without `tls`, or of another port. The certificate is verified only
-	// if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
+	// Use TLS for the check, even if the pool has no `tls` or the check uses another port. The certificate is verified
+	// only if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
 	TLS bool `yaml:"tls"`
 	// Fail the check if the backend's certificate expires within this time.
 	Certificate time.Duration `yaml:"certificate" range:"1m..720h"`
 	// Time between two checks of a backend, with 10 % jitter.
 	Interval time.Duration `yaml:"interval" default:"2s" range:"100ms..1h"`
-	// Time between two checks while the results contradict the backend's state. Default: a
+	// Time between two checks while a backend is changing state, such as after its first failed check. Default: a
 	// quarter of `interval`, at least 100ms.
 	Fast time.Duration `yaml:"fast" range:"100ms..1h"`
-	// Time after which a check without a result fails. A backend that has accepted the connection then counts as busy.
+	// Time after which a check without a result fails. If the backend had accepted the connection, it counts as busy
+	// instead of down.
 	Timeout time.Duration `yaml:"timeout" default:"1s" range:"10ms..1m"`
 	// Successful checks in a row after which a backend is healthy.
 	Rise int `yaml:"rise" default:"2" range:"1..100"`
 	// Failed checks in a row after which a backend is unhealthy.
 	Fall int `yaml:"fall" default:"3" range:"1..100"`
-	// Treatment of the open connections and requests of a backend that is down; a busy one keeps them.
-	// `keep`: they continue. `close`: the proxy or the service ends them, so that clients connect to another backend.
+	// What happens to open connections and requests when a backend goes down. With `keep`, they continue. With `close`,
+	// lbd ends them, so that clients connect to another backend. A backend that is only busy always keeps them.
 	Down string `yaml:"down" default:"keep" one:"keep|close"`
 }
 
@@ -220,9 +225,9 @@ type CheckStep struct {
 	Send string `yaml:"send" range:"1..4096"`
 	// Bytes to send, as pairs of hexadecimal digits. Spaces are ignored.
 	SendHex string `yaml:"send_hex" range:"2..16384"`
-	// Text that must follow within 64 KiB after the previous match.
+	// Text that must arrive within 64 KiB after the previous match.
 	Receive string `yaml:"receive" range:"1..4096"`
-	// Bytes that must follow, written like `send_hex`.
+	// Bytes that must arrive, written like `send_hex`.
 	ReceiveHex string `yaml:"receive_hex" range:"2..16384"`
 }
 
@@ -234,31 +239,32 @@ const Primary, Replica DatabaseRole = "primary", "replica"
 
 // MySQLCheck is a check of MySQL or MariaDB.
 type MySQLCheck struct {
-	// User that signs in. It needs no privileges.
+	// User to log in as. It needs no privileges.
 	User string `yaml:"user" need:"true" short:"true"`
 	// Password of the user. Default: none.
 	Password string `yaml:"password"`
-	// Role of a healthy backend. A replica has `read_only` on.
+	// Role that a healthy backend must have. A server counts as a replica if `read_only` is on.
 	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica"`
 }
 
 // PostgresCheck is a check of PostgreSQL.
 type PostgresCheck struct {
-	// User that signs in. It needs no privileges.
+	// User to log in as. It needs no privileges.
 	User string `yaml:"user" need:"true" short:"true"`
-	// Password of the user. Default: none; with the role `any`, a server that requests one is healthy.
+	// Password of the user. If it is not set and the role is `any`, a server that asks for a password counts as
+	// healthy. Default: none.
 	Password string `yaml:"password"`
 	// Database to connect to.
 	Database string `yaml:"database" default:"postgres"`
-	// Role of a healthy backend. A replica is in recovery.
+	// Role that a healthy backend must have. A server counts as a replica while it is in recovery.
 	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica"`
 }
 
 // RedisCheck is a check of Redis or Valkey.
 type RedisCheck struct {
-	// Role of a healthy backend, as INFO reports it.
+	// Role that a healthy backend must have, as INFO reports it.
 	Role DatabaseRole `yaml:"role" default:"any" one:"any|primary|replica" short:"true"`
-	// User that signs in with `password`. Default: the default user.
+	// User to log in as, with `password`. Default: the default user.
 	User string `yaml:"user"`
 	// Password for AUTH. Default: none.
 	Password string `yaml:"password"`
@@ -270,36 +276,37 @@ type Statuses []StatusRange
 // StatusRange is an inclusive range of HTTP statuses, "200-299" or "200".
 type StatusRange struct{ From, To int }
 
-// OutlierPolicy ejects backends by the results of requests.
+// OutlierPolicy decides when a backend is ejected because its requests fail.
 type OutlierPolicy struct {
-	// Failed requests (5xx, resets and timeouts) before an ejection, at least. With `max_ejected: 100%`, that many
-	// in a row eject a backend, and failed connections count too.
+	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. With `max_ejected:
+	// 100%`, this many failures in a row always eject it, and failed connections count too.
 	Consecutive5xx int `yaml:"consecutive_5xx" default:"5" range:"1..10000"`
 	// Time after which an ejected backend gets trial requests. It returns when three in a row succeed.
 	Eject time.Duration `yaml:"eject" default:"15s" range:"1s..24h"`
-	// Maximum share of backends that are ejected at the same time, but at least one of several. With `100%`, a backend
-	// is not compared with the others, so a whole pool can give way to its backups, its fallback or another pool of a split.
+	// Maximum share of backends that can be ejected at the same time. A pool with several backends can always eject
+	// one. With `100%`, backends are not compared with each other, so all of them can be ejected. Traffic then moves to
+	// the backups, the fallback or another pool of a split.
 	MaxEjected Share `yaml:"max_ejected" default:"50%" words:"off=0%" short:"true"`
 }
 
-// Backend is one server of a pool; in the document also just its address.
+// Backend is one server of a pool. A document can write it as just its address.
 type Backend struct {
-	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`. A host name
-	// with a port, such as `db1:5432`, is resolved as the host resolves it, every 5 s.
+	// Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`. It can also be a host name
+	// with a port, such as `db1:5432`, which lbd resolves every 5 s with the host's resolver configuration.
 	Address string `yaml:"address" need:"true" short:"true"`
-	// Share of requests, relative to the other backends. 0: no new requests.
+	// Share of requests, relative to the other backends. With 0, the backend gets no new requests.
 	Weight int `yaml:"weight" default:"1" range:"0..1000"`
 	// Send requests to this backend only if no other is healthy. Backups share the requests, except
 	// with `balance: first`.
 	Backup bool `yaml:"backup"`
-	// Port at which this backend is checked. Default: `check.port` of the pool.
+	// Port at which this backend is checked. Default: the pool's `check.port`.
 	CheckPort int `yaml:"check_port" range:"1..65535" json:",omitzero"`
-	// IP address at which this backend is checked. Default: `check.address` of the pool.
+	// IP address at which this backend is checked. Default: the pool's `check.address`.
 	CheckAddress netip.Addr `yaml:"check_address" json:",omitzero"`
 
 	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
 	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address
-	// IPv6 is the second address of that name, for connections that Address refuses.
+	// IPv6 is that name's IPv6 address, which is tried if Address refuses the connection.
 	IPv6 netip.Addr `yaml:"-" json:",omitzero"`
 }
 

@@ -14,13 +14,13 @@ import (
 
 // Promote moves the requests of a split from the stable pool to the canary in steps.
 type Promote struct {
-	// Pool of the split that has the new release. Default: the one with the lower weight.
+	// Pool in the split that runs the new release. Default: the one with the lower weight.
 	Canary string `yaml:"canary"`
-	// Name of the release in the canary. A new name restarts the steps. Without a name, a change of the
+	// Name of the release that the canary runs. Changing it restarts the steps. Without a name, a change to the
 	// canary's `backends` or `discover` restarts them.
 	Release string `yaml:"release" range:"0..256"`
-	// Shares of the canary between its weight in the split and 100%. Those that are not above
-	// this weight are skipped.
+	// Shares of the requests that the canary gets, step by step, on its way to 100%. It starts at its weight in the
+	// split, and skips steps that are not above that.
 	Steps []Share `yaml:"steps" default:"10%,25%,50%" range:"0..100"`
 	// Minimum duration of a step.
 	After time.Duration `yaml:"after" default:"10m" range:"1s..720h"`
@@ -28,16 +28,16 @@ type Promote struct {
 	Requests int `yaml:"requests" default:"1000" range:"1..1000000000"`
 	// Percentage points by which the canary's share of failed requests may exceed the stable pool's.
 	Errors Share `yaml:"errors" default:"+1%"`
-	// Factor by which the canary's latency may exceed the stable pool's. It applies to the median and
-	// to the 95th percentile of the time to the response headers.
+	// Factor by which the canary's latency may exceed the stable pool's. It applies to both the median and the 95th
+	// percentile of the time until the response headers arrive.
 	Latency Factor `yaml:"latency" default:"1.2x" range:"1x..1000x"`
 
 	Stable string `yaml:"-"` // the other pool of the split
-	First  Share  `yaml:"-"` // of the canary, by the weights of the split
+	First  Share  `yaml:"-"` // the canary's initial share, from the weights in the split
 	ID     string `yaml:"-"` // digest of both pool names and the release
 }
 
-// maxCanaries lets the counts of all canaries fit into one gossip record.
+// maxCanaries is small enough for the counts of all canaries to fit into one gossip record.
 const maxCanaries = 16
 
 // Canaries returns the settings of each canary once, in the order of the routes.
@@ -51,7 +51,7 @@ func (c *Config) Canaries() []*Promote {
 	return all
 }
 
-// canaries checks and completes `promote` of all routes. Routes with the same canary take their
+// canaries checks `promote` in all routes, and fills in its derived fields. Routes with the same canary take their
 // steps together, so they need the same settings.
 func (v *validator) canaries() {
 	first := map[string]*Route{}
@@ -77,7 +77,7 @@ func (v *validator) canaries() {
 	}
 }
 
-// canaryPools sets the roles of the pools of a split, and reports whether that is possible.
+// canaryPools decides which pool of a split is the canary and which is stable. It returns false if it cannot.
 func (v *validator) canaryPools(r *Route) bool {
 	if len(r.Split) != 2 {
 		v.errorf(&r.Promote, CodePromote, "such as split: { stable: 95, canary: 5 }", "promote needs a split of two pools")
@@ -109,7 +109,7 @@ func (p *Promote) digest(canary *Pool) string {
 			release = append(release, b.Address)
 		}
 		if canary.Discover != nil {
-			d := *canary.Discover // without the access to the source, which may differ between nodes
+			d := *canary.Discover // leave out how the source is reached, which may differ between nodes
 			d.Servers, d.URL, d.TokenFile, d.CA, d.Cert, d.Key = nil, nil, "", "", "", ""
 			release = append(release, d.String())
 		}

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Blocks returns the networks that stand in Block itself, and the names of its files.
+// Blocks returns the networks that Block lists directly, and the names of the files that it lists.
 func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
 	for _, n := range p.Block {
 		if n.File == "" {
@@ -18,8 +18,8 @@ func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
 	return networks, files
 }
 
-// ClientNetwork returns the addresses that count as one client with a: an IPv4 address, or an IPv6 network.
-// The result is invalid if a is.
+// ClientNetwork returns the network that counts as one client for address a: the address itself for IPv4, or its
+// IPv6Prefix network for IPv6. The result is invalid if a is.
 func (p *ProtectSettings) ClientNetwork(a netip.Addr) netip.Prefix {
 	a = a.Unmap()
 	if !a.Is6() {
@@ -39,7 +39,7 @@ func (v *validator) protect(p *ProtectSettings) (files []fileGroup) {
 	return files
 }
 
-// BanRule bans the clients that get too many responses with some statuses.
+// BanRule bans clients that get too many responses with certain statuses.
 type BanRule struct {
 	Name string `yaml:"-"`
 
@@ -47,18 +47,19 @@ type BanRule struct {
 	Statuses Statuses `yaml:"statuses" need:"true"`
 	// Number of such responses to one client that causes a ban. Each node counts separately.
 	Responses int `yaml:"responses" need:"true" range:"1..1000000"`
-	// Time in which they count, from the first one.
+	// Time window in which the responses are counted, starting with the first one.
 	Within time.Duration `yaml:"within" default:"1m" range:"1s..1h"`
 	// Duration of the ban.
 	For time.Duration `yaml:"for" default:"10m" range:"1s..720h"`
-	// Largest share of the active clients that the rule may ban. Above it the site is probably at fault, so the rule lifts
-	// its recent bans and stops for 10 minutes. Fewer than 5 clients never stop it. With 100% it never stops.
+	// Largest share of the active clients that the rule may ban. If more would be banned, the site is probably at
+	// fault, so the rule lifts its recent bans and pauses for 10 minutes. It never pauses for fewer than 5 clients, or
+	// with 100%.
 	MaxBanned Share `yaml:"max_banned" default:"25%"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
 	DryRun bool `yaml:"dry_run"`
 }
 
-// Reason returns the reason of the rule's bans.
+// Reason returns the reason that is recorded with the rule's bans.
 func (r *BanRule) Reason() string {
 	statuses, _ := r.Statuses.MarshalText() // never fails
 	return fmt.Sprintf("%d responses with status %.50s", r.Responses, statuses)

@@ -14,21 +14,22 @@ import (
 // Route selects requests and the response to them. It has exactly one of Pool, Split,
 // Redirect, Respond and Files, unless a filter picks its backends.
 type Route struct {
-	// Name in logs, metrics and problems; routes may share one. Default: the line in logs, and the conditions elsewhere.
+	// Name of the route in logs, metrics and problems. Several routes may share one. Default: the route's line number
+	// in logs, and its conditions elsewhere.
 	Name string `yaml:"name"`
 	// Conditions on the request; all of them must hold. Default: every request matches.
 	Match Match `yaml:"match"`
 	// Filters, applied to requests in this order and to responses in reverse order.
 	Filters []FilterSpec `yaml:"filters"`
-	// Time limits of requests. An omitted key has the value of the listener's `timeout`.
+	// Timeouts for requests. An omitted key takes its value from the listener's `timeout`.
 	Timeout RouteTimeout `yaml:"timeout"`
-	// Repetition of failed requests.
+	// When to retry failed requests.
 	Retry *Retry `yaml:"retry"`
 	// Pool that receives the requests. A route has one of pool, split, redirect, respond and files.
 	Pool string `yaml:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split []WeightedRef `yaml:"split" by:"Pool" range:"1..64"`
-	// Move the requests of a split to its canary in steps, or back if the canary is worse.
+	// Move the requests of a split to its canary in steps, or back if the canary performs worse.
 	Promote *Promote `yaml:"promote"`
 	// Redirect to another URL.
 	Redirect *Redirect `yaml:"redirect"`
@@ -38,12 +39,13 @@ type Route struct {
 	Files *Folder `yaml:"files" json:",omitzero"`
 
 	Line int    `yaml:"-"` // where the route begins in the document; its default name in logs
-	File string `yaml:"-"` // the included file that Line refers to; "": the main one
+	File string `yaml:"-"` // the included file that Line refers to; "" for the main file
 
-	text textDigest // zero: other configurations do not share the route
+	text textDigest // digest of the route's text; zero if later configurations cannot reuse the route
 }
 
-// OnlyPicks reports whether the route leaves its backends to a filter, its own or that of Files. It uses DefaultPool.
+// OnlyPicks reports whether the route has no pool, and leaves the choice of backend to a filter: one of its own, or the
+// one that serves Files. Such a route uses DefaultPool.
 func (r *Route) OnlyPicks() bool {
 	return r.Pool == "" && r.Split == nil && r.Redirect == nil && r.Respond == nil
 }
@@ -68,8 +70,8 @@ func (c *Config) PickingPools() map[string]bool {
 	return all
 }
 
-// Destinations yields the pools that each route, listener and service needs. Its traffic fails if none of the pools in
-// such a group has a backend, and none of their fallbacks.
+// Destinations yields, for each route, listener and service, the group of pools that it sends traffic to. That traffic
+// fails if neither those pools nor their fallbacks have a backend.
 func (c *Config) Destinations(yield func(pools []string) bool) {
 	single := map[string]bool{}
 	for _, r := range c.Routes {
@@ -86,7 +88,7 @@ func (c *Config) Destinations(yield func(pools []string) bool) {
 	}
 	for f := range c.allFilters {
 		for _, name := range f.pools {
-			single[name] = single[name] || f.role.Has(Authorizes) // requests do not need a mirror
+			single[name] = single[name] || f.role.Has(Authorizes) // a guard's pool is needed, but a mirror's is not
 		}
 	}
 	for _, l := range c.Listeners {
@@ -110,68 +112,69 @@ func (c *Config) Destinations(yield func(pools []string) bool) {
 
 func picks(f FilterSpec) bool { return f.role.Has(Picks) }
 
-// mayPick also includes a filter whose roles are unknown, such as one of another build.
+// mayPick is like picks, but is also true for a filter whose roles are unknown, such as one from another build.
 func mayPick(f FilterSpec) bool { return picks(f) || !f.checked }
 
-// Match is a conjunction; an empty field matches all requests.
+// Match is a set of conditions that must all hold. An empty field matches all requests.
 type Match struct {
 	// Names of listeners, one of which must receive the request.
 	Listener []string `yaml:"listener"`
 	Conditions
-	// Conditions of requests that do not match. Only a request that meets all keys of an entry is excluded; of a
-	// list, one entry suffices.
+	// Conditions that exclude requests from the match. A request is excluded if it meets all keys of any one entry.
 	Not []Conditions `yaml:"not" range:"1..100"`
 }
 
-// Conditions are those that a request can meet on any listener.
+// Conditions are the parts of a Match that do not depend on the listener.
 type Conditions struct {
-	// Networks, one of which must contain the address of the client. Behind a proxy in `trusted`, it
-	// is the address that the proxy reports. `{ file: office.lst }` stands for the networks in a file.
+	// Networks, one of which must contain the client's address. Behind a proxy in `trusted`, this is the address that
+	// the proxy reports. `{ file: office.lst }` stands for the networks in a file.
 	Client []Network `yaml:"client" range:"0..1000"`
-	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example.
-	// `shop.*` matches all names that begin so, and `~REGEX` is a regular expression (RE2) for the name in lower case.
+	// Host names, one of which the request must have. `*.shop.example` matches all subdomains, but not shop.example
+	// itself. `shop.*` matches all names that begin with "shop.". `~REGEX` is a regular expression (RE2) that is
+	// matched against the name in lower case.
 	Host []string `yaml:"host"`
-	// Server names as in `host`, one of which the client must have sent in the TLS handshake. Connections without one
-	// match none.
+	// Server names, one of which the client must have sent in the TLS handshake. They are written as in `host`. A
+	// connection without a server name never matches.
 	SNI []string `yaml:"sni"`
-	// Path prefix, which ends at a slash: `/api` matches /api/x, not /apix. `=/x` matches the exact
-	// path, and `~REGEX` a regular expression (RE2). Of a list, one must match.
+	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
+	// is a regular expression (RE2). In a list, any one entry must match.
 	Path []string `yaml:"path"`
 	// Request methods, one of which the request must have.
 	Method []string `yaml:"method"`
-	// Request headers, all of which must match. Each has its exact value, `~REGEX`, a list of these
-	// of which one must match, `true` (present) or `false` (absent).
+	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
+	// alternatives, `true` (present) or `false` (absent).
 	Header map[string]Values `yaml:"header"`
-	// Query parameters, with values as in `header`. They are compared without escapes.
+	// Query parameters, with values as in `header`. They are unescaped before the comparison.
 	Query map[string]Values `yaml:"query"`
 	// Cookies, with values as in `header`.
 	Cookie map[string]Values `yaml:"cookie"`
 }
 
-// Values has texts and, after a "~", patterns, one of which must match. If it is empty, the name must be absent.
+// Values lists exact values and, with a leading "~", patterns. One of them must match. If the list is empty, the name
+// must be absent.
 type Values []string
 
-// Network is a network, or a file of them.
+// Network is one network, or a file that lists networks.
 type Network struct {
 	// Network, such as `10.0.0.0/8`.
 	Prefix netip.Prefix `yaml:"network" short:"true"`
-	// File with a network or an address on each line; `#` begins a comment. lbd follows its changes.
+	// File with a network or an address on each line; `#` begins a comment. lbd reads it again when it changes.
 	File string `yaml:"file"`
 
-	named *fileName // File with its place
+	named *fileName // File and its position in the document
 }
 
-// FilterSpec is one filter with its own, still unread configuration.
+// FilterSpec is one filter with its settings, which are not decoded yet.
 type FilterSpec struct {
 	Name string
 	Node Node // the value under the name
 	FilterConditions
 
-	written  string         // the conditions as in the document
-	place    Node           // of the name
-	checked  bool           // by Options.Filters
-	files    []fileName     // that the settings name; known after the check
-	pools    []string       // that the settings name; known after the check
+	written  string         // the conditions as written in the document
+	place    Node           // the position of the name
+	checked  bool           // Options.Filters has checked the settings
+	files    []fileName     // files that the settings name; known after the check
+	pools    []string       // pools that the settings name; known after the check
 	role     Role           // known after the check
 	reserved ReservedFields // known after the check
 	shared   sharedState    // known after the check
@@ -180,10 +183,11 @@ type FilterSpec struct {
 
 // FilterConditions select the requests to which a filter applies.
 type FilterConditions struct {
-	// Apply the filter beside this key only to requests that match. It has the keys of a route's `match`; of a list, one
-	// entry must match.
+	// Apply the filter beside this key only to requests that match. It has the same keys as a route's `match`. In a
+	// list, any one entry must match.
 	When []Match `yaml:"when" range:"1..100"`
-	// Skip the filter beside this key for requests that match. It has the form of `when`, and takes precedence.
+	// Skip the filter beside this key for requests that match. It has the same form as `when`, and takes precedence
+	// over it.
 	Unless []Match `yaml:"unless" range:"1..100"`
 }
 
@@ -192,22 +196,22 @@ func (c *FilterConditions) IsConditional() bool { return len(c.When)+len(c.Unles
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// Time from the end of the request to the response headers, for the last attempt. If the key is
-	// omitted, a POST that is not retried and a request for an event stream can take 10m.
+	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, a
+	// POST that is not retried and a request for an event stream can take 10m.
 	Request time.Duration `yaml:"request" default:"60s" range:"1ms..24h"`
-	// Time to the response headers while a retry is still possible. `retry.on` must contain
+	// Time until the response headers arrive, in an attempt that can still be retried. `retry.on` must contain
 	// `timeout`. Default: same as `request`.
 	Attempt time.Duration `yaml:"attempt" range:"1ms..24h"`
-	// Time without data inside a request or response body. If the key is omitted, a response of
-	// unknown length, such as an event stream, can be silent for 10m.
+	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
+	// stream, can pause for 10m.
 	Idle time.Duration `yaml:"idle" default:"30s" range:"1ms..24h"`
-	// Time without data in a WebSocket or other upgraded connection, and in a gRPC stream.
+	// Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream.
 	Tunnel time.Duration `yaml:"tunnel" default:"1h" range:"1s..720h"`
-	// Time from the request headers to the end of the response, with all attempts. Upgraded
-	// connections have no such limit.
+	// Time from the request headers to the end of the response, including all attempts. Upgraded connections have no
+	// such limit.
 	Total time.Duration `yaml:"total" default:"24h" range:"1ms..720h"`
 
-	DefaultRequest, DefaultIdle, DefaultTunnel, DefaultTotal bool `yaml:"-"` // the document omits the key
+	DefaultRequest, DefaultIdle, DefaultTunnel, DefaultTotal bool `yaml:"-"` // set if the document omits the key
 }
 
 // IsDefault reports whether the document omits all keys.
@@ -215,7 +219,7 @@ func (t *RouteTimeout) IsDefault() bool {
 	return t.DefaultRequest && t.DefaultIdle && t.DefaultTunnel && t.DefaultTotal && t.Attempt == 0
 }
 
-// Inherit gives the omitted keys of a route the values of its listener.
+// Inherit fills the keys that a route omits with the values from its listener.
 func (t *RouteTimeout) Inherit(l *RouteTimeout) {
 	if t.DefaultRequest {
 		t.Request, t.DefaultRequest = l.Request, l.DefaultRequest
@@ -236,19 +240,19 @@ func (t *RouteTimeout) Inherit(l *RouteTimeout) {
 
 // Retry selects the requests that are sent again.
 type Retry struct {
-	// Maximum number of attempts, with the first. Attempts that no backend processed don't count.
+	// Maximum number of attempts, including the first. Attempts that no backend processed do not count.
 	Attempts int `yaml:"attempts" default:"2" range:"1..10"`
-	// Failures after which a request is sent again. `connect`: no connection to the backend.
-	// `reset`: the connection closed before the response. `refused`: the backend did not process
-	// the request. `timeout`: the attempt exceeded `timeout.attempt`.
+	// Failures after which a request is retried. `connect` means that no connection to the backend could be opened.
+	// `reset` means that the connection closed before the response. `refused` means that the backend did not process
+	// the request. `timeout` means that the attempt exceeded `timeout.attempt`.
 	On []string `yaml:"on" default:"connect,reset,refused,timeout" one:"connect|reset|refused|timeout"`
-	// Status codes after which a request goes to another backend, such as `503` or `"502-504"`. Its method must be
-	// in `methods`. The client gets the response of the last attempt. Default: none.
+	// Status codes after which a request is retried on another backend, such as `503` or `"502-504"`. The request's
+	// method must be in `methods`. The client gets the response of the last attempt. Default: none.
 	Status Statuses `yaml:"status"`
-	// Methods of requests that two backends can receive. List only idempotent ones. Requests of
-	// other methods are repeated only if no backend can have processed them.
+	// Methods that are safe to send to a second backend. List only idempotent ones. Requests with other methods are
+	// retried only if no backend can have processed them.
 	Methods []string `yaml:"methods" default:"GET,HEAD,OPTIONS,PUT,DELETE"`
-	// Maximum share of retries among the requests to the pool in 10 s. Ten are always possible.
+	// Maximum share of the pool's requests that may be retries, measured over 10 s. Ten retries are always allowed.
 	Budget Share `yaml:"budget" default:"20%"`
 }
 
@@ -271,13 +275,13 @@ type Redirect struct {
 	// Path of the new URL, optionally with a query and a fragment. It can have placeholders, such as `{1}` for the first
 	// group of the route's pattern. Default: unchanged.
 	Path string `yaml:"path"`
-	// Whether the new URL has the query of the request. Default: `drop` with `path`, and `keep` without.
+	// Whether the new URL keeps the request's query. Default: `drop` with `path`, and `keep` without.
 	Query string `yaml:"query" one:"keep|drop"`
-	// The new URL has the path of the request with one slash for each run of them. Alone, it makes the route match only
-	// paths with `//`.
+	// Redirect to the request's path with repeated slashes merged, such as /a/b for /a//b. If this is the redirect's
+	// only change, the route matches only paths with `//`.
 	MergeSlashes bool `yaml:"merge_slashes"`
 
-	HostTemplate, PathTemplate *placeholder.Template `yaml:"-" json:"-"` // nil: the key is absent
+	HostTemplate, PathTemplate *placeholder.Template `yaml:"-" json:"-"` // nil if the key is absent
 }
 
 // NoResponse is the status of a route that ends requests without a response.
@@ -285,21 +289,22 @@ const NoResponse = 444
 
 // Respond is a fixed response.
 type Respond struct {
-	// Status code. With 444, as in nginx, the client gets no response: lbd closes its connection, or resets the
-	// stream of HTTP/2 and HTTP/3.
+	// Status code. With 444, as in nginx, the client gets no response: lbd closes the connection, or resets the HTTP/2
+	// or HTTP/3 stream.
 	Status int `yaml:"status" default:"200" range:"200..599"`
-	// Response body, sent as it stands. A response has at most one of body, text and file.
+	// Response body, sent exactly as written. A response has at most one of body, text and file.
 	Body string `yaml:"body" range:"0..64KiB"`
-	// Response body with placeholders, such as `{client}`. A client chooses their values, so the type is always text/plain.
+	// Response body with placeholders, such as `{client}`. Clients control their values, so the content type is always
+	// text/plain.
 	Text string `yaml:"text" range:"0..64KiB"`
-	// File with the response body, of at most 1 MiB. The end of its name selects the type, unless `headers` has one.
-	// The response has an ETag. A changed file applies at once.
+	// File with the response body, up to 1 MiB. Its extension selects the content type, unless `headers` sets one. The
+	// response has an ETag. Changes to the file take effect at once.
 	File string `yaml:"file"`
 	// Response headers.
 	Headers map[string]string `yaml:"headers"`
 
-	Template *placeholder.Template `yaml:"-" json:"-"` // of Text; nil: the key is absent
-	named    *fileName             // File with its place
+	Template *placeholder.Template `yaml:"-" json:"-"` // the parsed Text; nil if the key is absent
+	named    *fileName             // File and its position in the document
 }
 
 // HasBody reports whether a key sets the body.

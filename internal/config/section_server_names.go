@@ -2,8 +2,8 @@ package config
 
 import "strings"
 
-// PoolFor returns the pool of a listener without routes for a client that sent this server
-// name (SNI); "": there is none.
+// PoolFor returns the pool to which a tcp or tls listener sends a client with this server name (SNI), or "" if there is
+// none.
 func (l *Listener) PoolFor(serverName string) string {
 	if pool := poolByName(l.ServerNames, serverName); pool != "" {
 		return pool
@@ -16,8 +16,8 @@ func (l *Listener) ServesPostgres() bool {
 	return l.TLS != nil && len(l.TLS.ALPN) == 1 && l.TLS.ALPN[0] == "postgresql"
 }
 
-// PassthroughFor returns the pool that gets connections with this server name without
-// decryption; "": there is none.
+// PassthroughFor returns the pool that gets connections with this server name without decryption, or "" if there is
+// none.
 func (l *Listener) PassthroughFor(serverName string) string {
 	if pool := poolByName(l.Passthrough, serverName); pool != "" || l.TLS != nil {
 		return pool
@@ -25,8 +25,7 @@ func (l *Listener) PassthroughFor(serverName string) string {
 	return l.Pool
 }
 
-// poolByName returns the pool of the exact name, or else of the longest wildcard; "": there is
-// none.
+// poolByName returns the pool for the exact name, or else for the longest matching wildcard, or else "".
 func poolByName(pools map[string]string, name string) string {
 	if len(pools) == 0 {
 		return ""

@@ -4,18 +4,16 @@ import "strings"
 
 // TraceSettings selects the requests that are traced, and the collector of their spans.
 type TraceSettings struct {
-	// URL of an OpenTelemetry collector that receives OTLP over HTTP. A URL without a path gets
-	// /v1/traces.
+	// URL of an OpenTelemetry collector that receives OTLP over HTTP. If the URL has no path, lbd appends /v1/traces.
 	To string `yaml:"to" need:"true" short:"true"`
-	// Share of the traces beginning at lbd that are sampled. A continued trace keeps the decision
-	// of the client.
+	// Share of new traces that are sampled. A request that continues a trace keeps the client's sampling decision.
 	Share Share `yaml:"share" default:"1%"`
-	// Requests that keep the trace they arrive with. `trusted`: those from trusted proxies, so that
-	// other clients cannot force sampling.
+	// Which requests keep the trace that they arrive with. With `trusted`, only requests from trusted proxies do, so
+	// that other clients cannot force sampling.
 	Keep string `yaml:"keep" default:"always" one:"always|trusted|never"`
 	// Name of lbd in traces (`service.name`).
 	Service string `yaml:"service" default:"lbd" range:"1..255"`
-	// Headers of the requests to the collector, such as an API key.
+	// Headers to send to the collector, such as an API key.
 	Headers map[string]string `yaml:"headers" range:"0..16"`
 	// PEM file with the CAs that sign the collector's certificate. Default: the system's CAs.
 	CA string `yaml:"ca"`
@@ -31,8 +29,7 @@ func (t *TraceSettings) URL() string {
 	return u.String()
 }
 
-// CAFile returns the name of the collector's CAs among the files of the configuration; "": the
-// collector has no TLS.
+// CAFile returns the name of the file with the collector's CAs, or "" if the collector does not use TLS.
 func (t *TraceSettings) CAFile() string {
 	switch u, ok := httpURL(t.To); {
 	case !ok || u.Scheme != "https":
@@ -73,7 +70,7 @@ func (v *validator) traceFiles() []fileGroup {
 	return []fileGroup{{files: []fileName{v.fileAt(t.CAFile(), at)}, check: checkCAs}}
 }
 
-// noteTrace reports the port at which collectors receive gRPC.
+// noteTrace warns if the URL uses port 4317, at which collectors expect gRPC.
 func (v *validator) noteTrace() {
 	if t := v.config.Trace; t != nil {
 		if u, _ := httpURL(t.To); u.Port() == "4317" {

@@ -11,12 +11,12 @@ import (
 type TrustedProxies struct {
 	// Networks of the proxies. `{ file: cdn.lst }` stands for the networks in a file.
 	From []Network `yaml:"from" short:"true" need:"true"`
-	// Header in which the proxies report the address of the client, such as `cf-connecting-ip`. lbd removes it from
-	// the requests of other clients. Default: x-forwarded-for.
+	// Header in which the proxies report the client's address, such as `cf-connecting-ip`. lbd removes it from the
+	// requests of other clients. Default: x-forwarded-for.
 	Header string `yaml:"header"`
 }
 
-// Networks returns all networks of the proxies. files has the contents of those that From names.
+// Networks returns all networks of the proxies. files holds the contents of the files that From names.
 func (t *TrustedProxies) Networks(files map[string][]byte) (netlist.List, error) {
 	var all []netip.Prefix
 	for _, n := range t.From {

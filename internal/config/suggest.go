@@ -10,7 +10,7 @@ import (
 
 func keys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-// keysHint lists the keys of a section whose value has none of them.
+// keysHint lists a section's keys, as a hint for a value that should have been a mapping.
 func (f field) keysHint() string {
 	if f.inner == nil || f.inner.Kind() != reflect.Struct || scalarReader(f.inner) != nil {
 		return ""
@@ -18,8 +18,8 @@ func (f field) keysHint() string {
 	return "its keys are " + strings.Join(shapeOf(f.inner).keys, ", ")
 }
 
-// keyHint returns a hint for an unknown key: the table's entry, the section that has such a
-// key, or the most similar key.
+// keyHint returns a hint for an unknown key. It tries keyHints, then a subsection that has this key, then the most
+// similar key.
 func (s *shape) keyHint(path, key string) string {
 	if text, ok := hintForKey(path, key); ok {
 		return text

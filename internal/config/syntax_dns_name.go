@@ -9,7 +9,8 @@ import (
 
 // This file checks the host names of backends and of their sources.
 
-// nameHasPort reports whether an address is a host name with a port. A last label of digits is a mistyped IP address.
+// nameHasPort reports whether an address is a host name with a port. A name whose last label is all digits is rejected,
+// because it is probably a mistyped IP address.
 func nameHasPort(address string) bool {
 	host, port, _ := strings.Cut(address, ":")
 	n, err := strconv.ParseUint(port, 10, 16)
@@ -27,8 +28,7 @@ func dnsNameHint(address string) string {
 	return `such as "192.0.2.10:80", "[2001:db8::1]:80" or "app.internal:80"`
 }
 
-// isDNSName reports whether s is a host name that DNS may know: labels of
-// letters, digits, hyphens and underscores.
+// isDNSName reports whether s is a valid DNS name, with labels of letters, digits, hyphens and underscores.
 func isDNSName(s string) bool {
 	s = strings.TrimSuffix(s, ".")
 	if s == "" || len(s) > 253 {

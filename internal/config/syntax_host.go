@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// This file analyses the host conditions of routes: what a wrong one may mean, and which others include one.
+// This file analyses the host conditions of routes. It guesses what an invalid one was meant to be, and finds the
+// conditions that cover a given one.
 
-// isHostPattern reports whether a Host field may name s, which is no IPv6 address.
+// isHostPattern reports whether s can appear in a Host header. It does not handle IPv6 addresses.
 func isHostPattern(s string) bool {
 	return s != "" && s != "_" && len(s) <= 253 && !strings.HasPrefix(s, ".") && !strings.Contains(s, "..") &&
 		!strings.ContainsFunc(s, func(r rune) bool {
@@ -54,7 +55,8 @@ func hostPatternProblem(pattern string) (problem, hint string) {
 	return "", ""
 }
 
-// coversHosts reports whether each name that matches a list also matches a wider one. An empty list matches all.
+// coversHosts reports whether every name that matches the list narrow also matches the list wide. An empty list matches
+// all names.
 func coversHosts(wide, narrow []string) bool {
 	isOther := func(host string) bool {
 		return !slices.ContainsFunc(widerHosts(host), func(wider string) bool { return slices.Contains(wide, wider) })
@@ -62,7 +64,8 @@ func coversHosts(wide, narrow []string) bool {
 	return len(wide) == 0 || len(narrow) > 0 && !slices.ContainsFunc(narrow, isOther)
 }
 
-// widerHosts are the hosts of routes that match all that a host matches. A pattern is only within itself.
+// widerHosts returns the host conditions that match everything that host matches. For a.example, these include
+// *.example and a.*. A regular expression is covered only by itself and by the empty condition.
 func widerHosts(host string) []string {
 	if host == "" {
 		return []string{""}

@@ -8,13 +8,14 @@ import (
 	"strings"
 )
 
-// This file analyses the path conditions of routes: whether one can match a request, and which others include it.
+// This file analyses the path conditions of routes: whether one can match any request, and which other conditions cover
+// it.
 
 // percentEscape finds a percent-encoded byte.
 var percentEscape = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
 
-// problemOfPath says why a prefix or exact path of a configuration matches no request,
-// and what to write instead; "" when it may match some.
+// problemOfPath says why a configured prefix or exact path matches no request, and what to write instead. It returns ""
+// if the path can match.
 func problemOfPath(path string) (problem, hint string) {
 	odd := strings.IndexFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f })
 	switch {
@@ -39,14 +40,14 @@ func problemOfPath(path string) (problem, hint string) {
 }
 
 var (
-	// expression finds what regular expressions have and paths lack: .* [a-z] (a|b) \d $
+	// expression finds syntax that is typical of regular expressions but not of paths: .* [a-z] (a|b) \d $
 	expression = regexp.MustCompile(`\.[*+]|\\|\[[^\]]*-[^\]]*\]|\([^)]*\|[^)]*\)|[^/]\$$`)
-	// pathPlaceholder finds the segments {id} and :id of other routers.
+	// pathPlaceholder finds path parameters in the style of other routers, such as {id} and :id.
 	pathPlaceholder = regexp.MustCompile(`/(?:\{[\w.*:]+\}|:[A-Za-z]\w*)`)
 )
 
-// wildcardPath is the path that matches what a path with * was meant to match: each
-// * any part of a name, and one at the end all that follows.
+// wildcardPath returns the condition that a path with * was probably meant to be. A * at the end matches the rest of
+// the path, and any other * matches within one segment.
 func wildcardPath(path string) string {
 	begin := strings.TrimRight(path, "*")
 	if strings.HasSuffix(begin, "/") && !strings.Contains(begin, "*") {
@@ -75,7 +76,7 @@ func badEscape(path string) bool {
 	return strings.Count(path, "%") != len(percentEscape.FindAllString(path, -1))
 }
 
-// widerPaths are the paths of routes that match all that a path matches.
+// widerPaths returns the path conditions that match everything that path matches. For /a/b, these include / and /a.
 func widerPaths(path string) []string {
 	wider := []string{"/", path}
 	full := strings.TrimPrefix(path, "=")
@@ -92,11 +93,11 @@ func widerPaths(path string) []string {
 	return wider
 }
 
-// everything are the expressions that match each path.
+// everything lists the regular expressions that match every path.
 var everything = []string{"", "/", "^/", ".*", "^.*", "^.*$", ".*$", "/.*", "^/.*", "^/.*$", "/.*$"}
 
-// prefixOf is the path that all matches of an expression begin with, and whether
-// each path that begins so matches.
+// prefixOf returns the prefix with which all matches of an expression begin. all is true if every path with that prefix
+// matches.
 func prefixOf(pattern string) (prefix string, all bool) {
 	if slices.Contains(everything, pattern) {
 		return "/", true
@@ -113,7 +114,7 @@ func prefixOf(pattern string) (prefix string, all bool) {
 	return prefix, all && (!strings.HasSuffix(anchored, "$") || strings.HasSuffix(anchored, ".*$"))
 }
 
-// simplestPath returns the prefix that matches the same paths as a pattern, and other paths unchanged.
+// simplestPath replaces a pattern with an equivalent prefix if there is one. It returns other paths unchanged.
 func simplestPath(path string) string {
 	if pattern, ok := strings.CutPrefix(path, "~"); ok {
 		if prefix, all := prefixOf(pattern); all {

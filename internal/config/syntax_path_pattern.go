@@ -9,8 +9,8 @@ import (
 	"unicode"
 )
 
-// patternProblem says why a regular expression matches no path of a request, and
-// what to write instead; "" when it may match some.
+// patternProblem says why a regular expression matches no request path, and what to write instead. It returns "" if the
+// expression can match.
 func patternProblem(pattern string) (problem, hint string) {
 	parsed, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
@@ -27,8 +27,8 @@ func patternProblem(pattern string) (problem, hint string) {
 	return "", ""
 }
 
-// unescaped returns a character of an expression that paths only have as an escape, or "". It may be in one of several
-// alternatives, which then never matches.
+// unescaped returns a character in an expression that request paths contain only in escaped form, or "". It also looks
+// inside alternatives, because such an alternative can never match.
 func unescaped(pattern string, parsed *syntax.Regexp) string {
 	for _, r := range pattern { // the parser turns (é|x) into a class
 		if r > unicode.MaxASCII {
@@ -51,7 +51,7 @@ func LookaroundHint(pattern string) string {
 	return ""
 }
 
-// literals returns the texts in an expression, also those of alternatives.
+// literals yields the literal parts of an expression, including those in alternatives.
 func literals(re *syntax.Regexp) iter.Seq[*syntax.Regexp] {
 	return func(yield func(*syntax.Regexp) bool) {
 		for left := []*syntax.Regexp{re}; len(left) > 0; left = append(left[1:], left[0].Sub...) {
@@ -67,8 +67,8 @@ func regexpProblem(err error) string {
 	return strings.TrimPrefix(err.Error(), "error parsing regexp: ")
 }
 
-// impossible says why an expression matches no canonical path; "" when it may match
-// some. It judges by the literals that each match holds.
+// impossible says why an expression matches no canonical path, or returns "" if it may match one. It looks only at the
+// literals that every match must contain.
 func impossible(re *syntax.Regexp) string {
 	switch re.Op {
 	case syntax.OpLiteral:
@@ -117,11 +117,11 @@ func impossibleSequence(parts []*syntax.Regexp) string {
 
 const resolved = "double slashes and dot segments are resolved before matching"
 
-// firstOfPattern and last return an index of a list of n elements.
+// firstOfPattern and lastOfPattern return the first and the last index in a list of n elements.
 func firstOfPattern(int) int  { return 0 }
 func lastOfPattern(n int) int { return n - 1 }
 
-// hasSlash reports whether each match of an expression has a "/" at one end: first or last.
+// hasSlash reports whether every match of an expression has a "/" at the end that the function end selects.
 func hasSlash(re *syntax.Regexp, end func(n int) int) bool {
 	switch re.Op {
 	case syntax.OpLiteral:
@@ -157,7 +157,7 @@ func mayBeginWithSlash(re *syntax.Regexp) bool {
 	return true
 }
 
-// strangeToPaths says which part of a literal no canonical path has.
+// strangeToPaths says why no canonical path contains a literal, or returns "" if one can.
 func strangeToPaths(literal string, anyCase bool) string {
 	switch {
 	case strings.Contains(literal, "?"):

@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// This file reads the values of the configuration language that have a syntax of their own.
+// This file parses the scalar values that have their own syntax, such as durations and sizes.
 
-// scalarProblem is the reason why a text is no value. The first %s in Message stands for the key.
+// scalarProblem says why a text is not a valid value. The first %s in message stands for the key.
 type scalarProblem struct {
 	message, hint string
 	outOfRange    bool // the syntax is correct
@@ -48,7 +48,7 @@ func parseFloat(text string) (float64, *scalarProblem) {
 	return n, nil
 }
 
-// maxDuration bounds every duration of a document, so that every wait ends.
+// maxDuration bounds every duration in a document, so that every wait ends.
 const maxDuration = 30 * 24 * time.Hour
 
 // withDays matches a duration that begins with days, which package time does not read.
@@ -138,7 +138,7 @@ func parseAddr(text string) (netip.Addr, *scalarProblem) {
 func parseAddrPort(text string) (netip.AddrPort, *scalarProblem) {
 	full := text
 	if strings.HasPrefix(text, ":") {
-		full = "[::]" + text // takes IPv4 too
+		full = "[::]" + text // accepts IPv4 too
 	}
 	a, err := netip.ParseAddrPort(full)
 	if err != nil {
@@ -182,8 +182,8 @@ func parsePrefix(text string) (netip.Prefix, *scalarProblem) {
 	return p, &scalarProblem{message: fmt.Sprintf("%%s: %q %s", text, fault), hint: fmt.Sprintf("write %q", plain)}
 }
 
-// plainPrefix is the IPv4 network of one that is mapped into IPv6 (RFC 4291 section
-// 2.5.5.2), or the network itself.
+// plainPrefix converts an IPv4-mapped IPv6 network (RFC 4291 section 2.5.5.2) to IPv4. It returns other networks
+// unchanged.
 func plainPrefix(p netip.Prefix) netip.Prefix {
 	if p.Addr().Is4In6() && p.Bits() >= 96 {
 		return netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)

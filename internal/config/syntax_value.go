@@ -14,7 +14,8 @@ import (
 // anyValue is the pattern that matches every value.
 const anyValue = "~"
 
-// valueProblem says why a value does not mean what it seems to, and what to write instead; "" when it does.
+// valueProblem says why a value does not mean what it seems to, and what to write instead. It returns "" if the value
+// is fine.
 func valueProblem(value string) (problem, hint string) {
 	pattern, isPattern := strings.CutPrefix(value, "~")
 	literal := "; the text itself is '~^" + regexp.QuoteMeta(value) + "$'"
@@ -58,12 +59,12 @@ func acceptsValue(list []string, value string) bool {
 		if !strings.HasPrefix(one, "~") || strings.HasPrefix(value, "~") {
 			return false
 		}
-		matches, _ := regexp.MatchString(one[1:], value) // Problem has compiled it
+		matches, _ := regexp.MatchString(one[1:], value) // valueProblem has checked that it compiles
 		return matches
 	})
 }
 
-// valuesText writes a list as a document does. Different lists have different texts.
+// valuesText formats a list as it is written in YAML. Different lists give different texts.
 func valuesText(list []string) string {
 	switch {
 	case len(list) == 0:

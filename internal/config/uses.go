@@ -16,14 +16,13 @@ import (
 // supervisor reads it and passes the content to the workers, which open no files.
 type File = setting.File
 
-// Source is the type of a setting that has the URL of an HTTP server or names a file.
+// Source is the type of a setting that is either the URL of an HTTP server or a file name.
 type Source struct {
-	URL  *url.URL // nil: File is set
+	URL  *url.URL // nil if File is set
 	File File
 }
 
-// PoolRef is the type of a setting that names a pool. A document without this pool is
-// refused.
+// PoolRef is the type of a setting that names a pool. A document without this pool is rejected.
 type PoolRef = setting.Pool
 
 // Files returns the names of the files in the filter's settings. They are known only after
@@ -35,8 +34,8 @@ func (f *FilterSpec) Files() (names []string, known bool) {
 	return names, f.checked
 }
 
-// Destinations returns the names of the pools to which the filter may send the client's request: those in its settings,
-// unless it authorizes requests with their help. There are none if Options.Filters was nil.
+// Destinations returns the names of the pools to which the filter may send the client's request. These are the pools in
+// its settings, unless the filter only asks them to authorize the request. There are none if Options.Filters was nil.
 func (f *FilterSpec) Destinations() []string {
 	if f.role.Has(Authorizes) {
 		return nil
@@ -44,10 +43,10 @@ func (f *FilterSpec) Destinations() []string {
 	return f.pools
 }
 
-// uses collects the references of one filter's settings. The settings are read through a
-// copy of the document that points here.
+// uses collects what one filter's settings refer to and declare. The filter reads its settings through a copy of the
+// document whose uses field points here.
 type uses struct {
-	path     string // filters.NAME, where suggestions for its settings are
+	path     string // filters.NAME, the path under which hints for its settings are found
 	files    []fileName
 	pools    []Node
 	fields   []fieldUse
@@ -55,40 +54,41 @@ type uses struct {
 	reserved ReservedFields
 	shared   sharedState
 	texts
-	contents map[string][]byte // nil: not read yet
-	settings *reflect.Type     // not nil: Decode only notes the type here
+	contents map[string][]byte // nil until the files have been read
+	settings *reflect.Type     // if not nil, Decode only stores the settings' type here
 }
 
-// fieldUse is the place of a header name in a filter's settings.
+// fieldUse is a header name in a filter's settings, with its position.
 type fieldUse struct {
 	at   Node
 	name string
 }
 
-// GoesBy declares that a filter depends on a request header, which the node names. A
-// document that removes the header from all requests is refused.
+// GoesBy declares that a filter depends on a request header, whose name is at this node. A document is rejected if it
+// removes that header from all requests.
 func (n Node) GoesBy(field string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.fields = append(n.doc.uses.fields, fieldUse{n, field})
 	}
 }
 
-// sharedState is the argument of Shares.
+// sharedState holds the arguments of Shares.
 type sharedState struct {
 	at          Node
 	name, terms string
 }
 
-// Shares declares that the filter has state in common with those of its kind that declare the same name, which the node
-// has. A document is refused if their terms differ. These are settings, written as in a document.
+// Shares declares that the filter shares state with all filters of its kind that declare the same name, which is at
+// this node. terms are the settings that they must agree on, as YAML text. A document is rejected if their terms
+// differ.
 func (n Node) Shares(name, terms string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.shared = sharedState{n, name, terms}
 	}
 }
 
-// Role is a set of properties of a filter that concern other filters and routes. Each filter declares its own, so
-// neither this package nor the proxy depends on the name under which a program registers it.
+// Role is a set of a filter's properties that affect other filters and routes. Each filter declares its own, so neither
+// this package nor the proxy depends on the name under which a program registers it.
 type Role uint16
 
 // The roles. A filter that authorizes or identifies must precede one that caches.
@@ -97,11 +97,11 @@ const (
 	Identifies                       // the backend can tell its users apart
 	Caches                           // it responds instead of the filters after it
 	CountsInCluster                  // it needs the other nodes
-	RewritesPath                     // the backend gets another path than the one that selected the route
-	AddsNoRights                     // a request has no more rights at the backend after it than before
-	Connects                         // it decides about connections, so it also works on a listener without requests
-	OnlyConnects                     // it does nothing else
-	MayGuard                         // it may treat clients differently, and has not declared that a cache can respond in its place
+	RewritesPath                     // the backend gets a different path from the one that selected the route
+	AddsNoRights                     // it gives a request no additional rights at the backend
+	Connects                         // it accepts or rejects connections, so it also works on a listener without requests
+	OnlyConnects                     // it handles connections only
+	MayGuard                         // it may treat clients differently, and has not declared itself safe behind a cache
 	Picks                            // it selects backends, so its route needs no pool
 	Certifies                        // it supplies certificates, so its listener needs no files
 	PerRequest                       // it gives each response a value that a cache must not repeat
@@ -122,11 +122,11 @@ func (f *FilterSpec) Role() Role { return f.role }
 
 // ReservedFields names the request headers that filters set, and that the proxy therefore removes before routing.
 type ReservedFields struct {
-	Identity  []string // no peer may send them
-	FromProxy []string // only trusted proxies may
-	Discards  []string // patterns; they apply only if the filter is on a listener, and only there
+	Identity  []string // no client or proxy may send these
+	FromProxy []string // only trusted proxies may send these
+	Discards  []string // patterns; removed early only if the filter is on a listener, and only on that listener
 	Copies    []string // exceptions to Discards
-	Sets      []string // they count as Identity if they are marks; see FilterConditions.Marks
+	Sets      []string // these count as Identity if they are marks; see FilterConditions.Marks
 }
 
 // Reserve declares the reserved headers of the filter to which the node belongs.
@@ -139,13 +139,14 @@ func (n Node) Reserve(r ReservedFields) {
 // Reserved returns the headers that the filter has declared. There are none if Options.Filters was nil.
 func (f *FilterSpec) Reserved() ReservedFields {
 	r := f.reserved
-	if f.IsConditional() { // it may not apply, which is unknown before routing
+	if f.IsConditional() { // before routing, it is not known whether the filter applies
 		r.Discards = nil
 	}
 	return r
 }
 
-// Reserved returns Identity and FromProxy of all filters, some names more than once. There are none if Options.Filters was nil.
+// Reserved returns the Identity and FromProxy headers of all filters, possibly with duplicates. There are none if
+// Options.Filters was nil.
 func (c *Config) Reserved() (all ReservedFields) {
 	for f := range c.allFilters {
 		all.Identity = append(all.Identity, f.reserved.Identity...)
@@ -155,9 +156,10 @@ func (c *Config) Reserved() (all ReservedFields) {
 	return all
 }
 
-// Marks returns those of the headers that a filter sets which tell the backend who the client is: the filter applies only
-// to some addresses, or to requests with some header, cookie or parameter. Others must not be able to send such a header
-// themselves. One that the conditions read, or that has the address of the client, is no mark.
+// Marks returns the headers in sets that tell the backend who the client is. This is so if the filter applies only to
+// some addresses, or only to requests with some header, cookie or parameter. For example, a filter may set X-Staff only
+// for the office network. Other clients must not be able to send such a header themselves. A header that the conditions
+// read, or that carries the client's address, is not a mark.
 func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []string {
 	if len(sets) == 0 || !c.IsConditional() {
 		return nil
@@ -201,7 +203,7 @@ func (c *Config) allFilters(yield func(*FilterSpec) bool) {
 	}
 }
 
-// through returns the node with a collector for its references.
+// through returns a copy of the node that records references in u when it is decoded.
 func (n Node) through(u *uses) Node {
 	if n.doc == nil {
 		return n
@@ -211,8 +213,8 @@ func (n Node) through(u *uses) Node {
 	return Node{&doc, n.node}
 }
 
-// WithFiles returns the node with the contents of the files in its settings, by name.
-// Filters are built from it.
+// WithFiles returns a copy of the node that carries the contents of the files in its settings, by name. Filters are
+// built from it.
 func (n Node) WithFiles(contents map[string][]byte) Node {
 	if contents == nil {
 		contents = map[string][]byte{}
@@ -240,8 +242,8 @@ func (d *decoder) file(n ast.Node, f *File) {
 	}
 }
 
-// httpURL parses the URL of an HTTP server. One with a password is refused, because URLs appear in
-// logs and in the status.
+// httpURL parses the URL of an HTTP server. It rejects a URL with a password, because URLs appear in logs and in the
+// status.
 func httpURL(text string) (u *url.URL, ok bool) {
 	u, err := url.Parse(text)
 	return u, err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Hostname() != "" && u.User == nil
@@ -273,8 +275,8 @@ func (d *decoder) poolRef(n ast.Node, p *PoolRef) {
 	}
 }
 
-// The costs of bcrypt hashes: lbctl makes none below MinPasswordCost, about 50 ms
-// of a core, and basic_auth accepts none above MaxPasswordCost, about a second.
+// Bounds for the cost of bcrypt hashes. lbctl creates none below MinPasswordCost, which takes about 50 ms on one core.
+// basic_auth accepts none above MaxPasswordCost, which takes about a second.
 const (
 	MinPasswordCost = 10
 	MaxPasswordCost = 14

@@ -158,7 +158,7 @@ const maxSocketPath = 107
 func (v *validator) socketLength(c *Config) {
 	at := &c.Admin.Socket
 	if !v.has(at) {
-		at = &c.Node.RunDir // whose socket it is by default
+		at = &c.Node.RunDir // the default socket is in this directory
 	}
 	if n := len(c.Admin.Socket); n > maxSocketPath {
 		v.errorf(at, CodePath, "", "the admin socket's path has %d bytes; the limit is %d", n, maxSocketPath)
@@ -206,7 +206,7 @@ func (v *validator) cluster(c *ClusterSettings) {
 	}
 	bind := c.Bind.Addr()
 	switch {
-	case !bind.IsValid(): // reported
+	case !bind.IsValid(): // the decoder has reported it
 	case c.KeyFile == "" && !bind.IsLoopback():
 		v.errorf(&c.Bind, CodeClusterKey, "set key_file; `lbctl cluster key new` prints a key",
 			"gossip on %s would be neither encrypted nor authenticated: key_file is missing", c.Bind)
@@ -241,8 +241,8 @@ func (v *validator) store(s *StoreSettings) {
 	}
 }
 
-// CacheBind returns the address at which a node serves its part of a shared HTTP cache, and of the
-// limits of the cluster, to the other nodes: that of gossip with the next port. It is invalid if there is no such port.
+// CacheBind returns the address at which a node serves its part of the shared HTTP cache and of the cluster-wide limits
+// to other nodes. It is the gossip address with the port plus one, or invalid if there is no such port.
 func (c *ClusterSettings) CacheBind() netip.AddrPort {
 	if port := c.Bind.Port(); port > 0 && port < 65535 {
 		return netip.AddrPortFrom(c.Bind.Addr(), port+1)
@@ -267,7 +267,7 @@ func (v *validator) binds() {
 			return
 		}
 		if a.Addr() == netip.IPv4Unspecified() {
-			a = netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port()) // which takes IPv4 too
+			a = netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port()) // this address accepts IPv4 too
 		}
 		if first, taken := seen[place{a, p}]; taken {
 			v.errorf(o.at, CodeBindTwice, "", "%s binds %s, which %s binds already", o.name, a, first.name)
@@ -405,8 +405,8 @@ func (v *validator) backend(p *Pool, b *Backend) {
 	}
 }
 
-// canonicalAddress is the one form of a backend's address that reads; any
-// other text is its own.
+// canonicalAddress returns the canonical form of a backend's address. It returns text that is not a valid address
+// unchanged.
 func canonicalAddress(s string) string {
 	a, err := netip.ParseAddrPort(s)
 	switch {
@@ -463,17 +463,17 @@ func count(facts ...bool) int {
 	return n
 }
 
-// validTarget reports whether s may stand in a request line.
+// validTarget reports whether s is valid as the target in a request line.
 func validTarget(s string) bool {
 	return strings.HasPrefix(s, "/") && !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' })
 }
 
-// validField reports whether s may be a field's value.
+// validField reports whether s is a valid header value.
 func validField(s string) bool {
 	return s == strings.TrimSpace(s) && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f })
 }
 
-// validToken reports whether s is a token of RFC 9110: a method, a field name.
+// validToken reports whether s is an RFC 9110 token, as methods and header names must be.
 func validToken(s string) bool {
 	return s != "" && !strings.ContainsFunc(s, func(r rune) bool {
 		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("!#$%&'*+-.^_`|~", r))

@@ -15,8 +15,8 @@ func (v *validator) cacheDisks(disks []CacheDisk) {
 	}
 }
 
-// ConnectsNodes reports whether workers connect to those of other nodes: for a shared cache, or for
-// a limit of the whole cluster.
+// ConnectsNodes reports whether workers connect to the workers of other nodes, for a shared cache or a cluster-wide
+// limit.
 func (c *Config) ConnectsNodes() bool {
 	for f := range c.allFilters {
 		if f.role.Has(CountsInCluster) {

@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 )
 
-// For returns the check of one backend of its pool.
+// For returns the check with the port and address that apply to one backend.
 func (c Check) For(b *Backend) Check {
 	c.Port, c.Address = cmp.Or(b.CheckPort, c.Port), cmp.Or(b.CheckAddress, c.Address)
 	return c
@@ -69,7 +69,7 @@ func (v *validator) check(p *Pool) {
 // IsUDP reports whether there is a check, and it sends a datagram.
 func (c *Check) IsUDP() bool { return c != nil && (c.UDP || c.DNS != "") }
 
-// maxCheckDatagram, in bytes, fits into a tunnel on any usual link.
+// maxCheckDatagram limits a UDP check's datagram, in bytes, so that it fits into a tunnel on any usual link.
 const maxCheckDatagram = 1200
 
 func (v *validator) checkDatagram(c *Check) {
@@ -89,14 +89,15 @@ func (v *validator) checkDatagram(c *Check) {
 	}
 }
 
-// validQueryName rejects true as well, which is the value of the checks beside dns.
+// validQueryName reports whether a DNS check can look up name. It rejects "true", which is probably copied from tcp:
+// true or udp: true.
 func validQueryName(name string) bool {
 	labels := strings.Split(strings.TrimSuffix(name, "."), ".")
 	invalid := func(label string) bool { return len(label) > 63 || !validToken(label) }
 	return name == "." || name != "true" && len(name) <= 253 && !slices.ContainsFunc(labels, invalid)
 }
 
-// checkParts reports settings that a check of this kind does not have.
+// checkParts reports settings that do not apply to this kind of check.
 func (v *validator) checkParts(c *Check, secure, needsName bool) {
 	requests, dialogue := v.has(&c.HTTP) || v.has(&c.GRPC), v.has(&c.TCP) || v.has(&c.UDP)
 	for _, part := range []struct {
@@ -194,7 +195,7 @@ func (v *validator) checkTexts(c *Check) {
 	}
 }
 
-// noteCheck reports a check that leaves the handshake of MySQL incomplete.
+// noteCheck warns about a tcp check that would leave MySQL's handshake incomplete.
 func (v *validator) noteCheck(p *Pool) {
 	c := p.Check
 	if c == nil || !c.TCP || len(c.Steps) > 0 {

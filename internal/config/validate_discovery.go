@@ -16,7 +16,7 @@ func (v *validator) missingBackends() {
 	picking := sync.OnceValue(v.config.PickingPools)
 	for _, p := range v.config.Pools {
 		if p.Backends == nil && p.Discover == nil && !v.has(&p.Backends) && !picking()[p.Name] {
-			v.needsAll = v.needsAll || v.isShared(p) // the error needs its place
+			v.needsAll = v.needsAll || v.isShared(p) // the error needs the pool's position
 			v.errorf(p, CodeMissing, "", "backends is missing")
 		}
 	}
@@ -49,7 +49,7 @@ func (v *validator) discover(p *Pool) {
 	v.foundName(p)
 }
 
-// discoveredPorts lets sources without a port select a UDP port, if only UDP services use their pool.
+// discoveredPorts makes a source that has no configured port select a UDP port, if only UDP services use its pool.
 func (v *validator) discoveredPorts() {
 	tcp, udp := v.config.ProxiedPools(), map[string]bool{}
 	for _, s := range v.config.Services {
@@ -121,7 +121,7 @@ func (v *validator) discoveryURLs(d *Discovery) {
 	}
 }
 
-// lookupAddress checks a DNS name with a port, which applies to all its addresses.
+// lookupAddress checks a DNS name with a port. The port applies to all addresses that the name resolves to.
 func (v *validator) lookupAddress(at *string) {
 	host, port, err := net.SplitHostPort(*at)
 	n, bad := strconv.ParseUint(port, 10, 16)
@@ -134,8 +134,8 @@ func (v *validator) lookupAddress(at *string) {
 	}
 }
 
-// foundName sets the name by which certificates of discovered backends are verified: that of
-// the DNS lookup, if the document has none. Other sources need tls.server_name.
+// foundName sets the name against which the certificates of discovered backends are verified, if the document sets
+// none. For DNS discovery, it is the name that is looked up. Other sources need tls.server_name.
 func (v *validator) foundName(p *Pool) {
 	if p.TLS == nil || p.TLS.ServerName != "" || p.TLS.Insecure {
 		return

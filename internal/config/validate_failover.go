@@ -14,7 +14,8 @@ func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 // AwaitsCheck reports whether a new backend gets no traffic until it has passed the check, because it may have the wrong role.
 func (p *Pool) AwaitsCheck() bool { return p.Check != nil && (p.OneAtATime() || p.Check.Role() != "") }
 
-// KeepsPrimary reports whether the serving backend stays while it passes the check, whatever its place in the list.
+// KeepsPrimary reports whether the current backend stays in use as long as it passes the check, regardless of its
+// position in the list.
 func (p *Pool) KeepsPrimary() bool { return p.OneAtATime() && p.Check.Role() == Primary }
 
 // IsDatabase reports whether the check uses the protocol of a database.
@@ -65,7 +66,8 @@ func (v *validator) singleWriter(p *Pool) {
 // maxFallbacks bounds the pools in a chain of fallbacks, after the first.
 const maxFallbacks = 8
 
-// withFallbacks iterates over a pool, if it exists, and the chain of its fallbacks. It also ends for a circle.
+// withFallbacks iterates over a pool, if it exists, and the chain of its fallbacks. It terminates even if the chain is
+// a cycle.
 func (v *validator) withFallbacks(name string) iter.Seq[*Pool] {
 	return func(yield func(*Pool) bool) {
 		for p, depth := v.poolOf[name], 0; p != nil && depth <= maxFallbacks && yield(p); depth++ {
@@ -104,7 +106,7 @@ func (v *validator) serviceFailover(s *Service, p *Pool) {
 	}
 }
 
-// noteFailover notes settings with which a failover differs from what they suggest.
+// noteFailover warns about settings under which a failover does not work as they suggest.
 func (v *validator) noteFailover(p *Pool) {
 	backups := 0
 	for _, b := range p.Backends {

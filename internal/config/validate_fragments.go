@@ -7,18 +7,19 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// taker is a listener or service with its treatment of fragments.
+// taker is a listener or service that receives packets at an address, with its fragments setting.
 type taker struct {
 	name      string
 	at        netip.AddrPort
 	protocol  lb.Protocol
-	bind      any // place of its address
+	bind      any // the field with its address, for the position of errors
 	fragments *Fragments
 	service   *Service
 }
 
-// sharesFragments reports whether the later fragments of either may go to the other. Listeners have the same owner. UDP
-// services have the same backends if they have one pool, and keep the port unless they translate it.
+// sharesFragments reports whether two takers can share an address, although later fragments have no port to tell them
+// apart. Two listeners can, because they send a client to the same node. Two UDP services can if they have the same
+// pool and forward mode, unless that is NAT, which changes the port.
 func (t taker) sharesFragments(other taker) bool {
 	a, b := t.service, other.service
 	if a == nil || b == nil {
@@ -54,7 +55,7 @@ func (v *validator) fragments() {
 	}
 }
 
-// said returns the place of the fragments key, or of the address if the key is absent.
+// said returns the field at which to report an error: the fragments key, or the address if the key is absent.
 func (v *validator) said(t taker) any {
 	if v.has(t.fragments) {
 		return t.fragments

@@ -40,8 +40,8 @@ func (v *validator) listenerFilters(l *Listener) {
 	}
 }
 
-// listenerTemplates checks the placeholders and Pick phases in the filters of listeners against the caches of their routes, also of
-// those from Options.Previous. It reports one route for each listener.
+// listenerTemplates checks the placeholders and Pick phases in each listener's filters against the caches on its
+// routes, including routes reused from Options.Previous. It reports at most one route per listener.
 func (v *validator) listenerTemplates() {
 	for _, l := range v.config.Listeners {
 		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 || picks(f) }) {
@@ -71,7 +71,8 @@ func (v *validator) fitsCache(l *Listener, r *Route, keyed []string) bool {
 	return true
 }
 
-// certificateSources requires certificates or a filter that supplies them. It follows the check of the filters.
+// certificateSources requires certificates or a filter that supplies them. It must run after the filters have been
+// checked.
 func (v *validator) certificateSources(l *Listener) {
 	isSupplied := v.options.Filters == nil && len(l.Filters) > 0
 	for _, f := range l.Filters {
@@ -187,15 +188,15 @@ func (v *validator) streamPool(l *Listener, name *string, passthrough bool) {
 	}
 }
 
-// serverNames checks pools by server name, and brings the names into the form in which they
-// are compared: lower case, without a dot at the end.
+// serverNames checks a map from server names to pools. It also converts the names to the form in which they are
+// compared: lower case, without a trailing dot.
 func (v *validator) serverNames(l *Listener, pools *map[string]string, passthrough bool) {
 	if len(*pools) == 0 {
 		return
 	}
 	byName := make(map[string]string, len(*pools))
 	at := v.places[pools]
-	entries, _ := newDecoder(at.doc, nil).entries(at.node, field{}) // its errors are reported
+	entries, _ := newDecoder(at.doc, nil).entries(at.node, field{}) // the decoder has already reported any errors
 	slices.SortFunc(entries, func(a, b entry) int { return strings.Compare(a.key, b.key) })
 	for _, e := range entries {
 		name, pool := e.key, (*pools)[e.key]

@@ -34,8 +34,8 @@ func (v *validator) filterConditions(f *FilterSpec) {
 	}
 }
 
-// conditionsOnIdentity rejects a when or unless with a header that only filters set. No request has it when conditions
-// are evaluated, so a guard or a limit for some users would apply to none.
+// conditionsOnIdentity rejects a when or unless that tests a header which only filters set. No request has such a
+// header when conditions are evaluated, so a guard or a limit meant for some users would apply to none.
 func (v *validator) conditionsOnIdentity() {
 	identity := map[string]bool{}
 	for _, name := range v.config.Reserved().Identity {
@@ -74,7 +74,7 @@ func (c *FilterConditions) matches(yield func(*Match) bool) {
 	}
 }
 
-// NeedsRequest reports whether there is a condition that a connection alone cannot meet.
+// NeedsRequest reports whether some condition needs a request, and so cannot be tested on a connection alone.
 func (m *Match) NeedsRequest() bool {
 	needs := func(c Conditions) bool { c.Client = nil; return !c.matchesAll() }
 	return needs(m.Conditions) || slices.ContainsFunc(m.Not, needs)
@@ -85,7 +85,7 @@ func (c *Conditions) matchesAll() bool {
 	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.SNI)+len(c.Method)+len(c.Header)+len(c.Query)+len(c.Cookie) == 0
 }
 
-// Paths returns Path, or the prefix of all paths if that is empty.
+// Paths returns Path, or "/" (which matches all paths) if that is empty.
 func (c *Conditions) Paths() []string {
 	if len(c.Path) == 0 {
 		return []string{"/"}
@@ -143,11 +143,12 @@ func (v *validator) conditions(m *Conditions) {
 	v.values(&m.Cookie, "cookie", v.matchCookie)
 }
 
-// values checks the conditions on headers, parameters or cookies. check gets each name with its exact values.
+// values checks the conditions on headers, parameters or cookies. It calls check for each name, with the values that
+// are not patterns.
 func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
 	for _, name := range keys(*m) {
 		at := v.keyAt(m, name)
-		if strings.Contains(name, "*") && what != "header" { // see arrives
+		if strings.Contains(name, "*") && what != "header" { // arrives checks this for headers
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: * is not a wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
@@ -182,7 +183,7 @@ func (n Network) MarshalText() ([]byte, error) {
 	return n.Prefix.MarshalText()
 }
 
-// networks checks a list of networks, and records the places of its files.
+// networks checks a list of networks, and records the positions of the files that it names.
 func (v *validator) networks(all []Network) {
 	for i := range all {
 		if n := &all[i]; v.has(&n.File) == v.has(&n.Prefix) {
@@ -202,7 +203,7 @@ func checkNetworks(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// keyAt is the place of a key in the mapping that was decoded into at.
+// keyAt returns the position of a key in the mapping that was decoded into at.
 func (v *validator) keyAt(at any, key string) Node { return v.places[at].key(key) }
 
 func (v *validator) matchHeader(at Node, name string, exact []string) {
@@ -211,7 +212,7 @@ func (v *validator) matchHeader(at Node, name string, exact []string) {
 		v.errorNode(at, CodeMatch, hintForValue("routes.*.match.header", name, ""), "%q is not the name of a header", name)
 	case slices.ContainsFunc(exact, func(value string) bool { return !validField(value) }):
 		v.errorNode(at, CodeMatch, "write the value without them", "header %q: a value never has a control character or leading or trailing space", name)
-	case !strings.EqualFold(name, "upgrade"): // which the proxy keeps apart from the other headers
+	case !strings.EqualFold(name, "upgrade"): // the proxy stores Upgrade separately, so routes can match it
 		v.arrives(at, CodeMatch, name)
 	}
 }
@@ -223,7 +224,7 @@ func (v *validator) matchCookie(at Node, name string, exact []string) {
 	}
 }
 
-// matchQuery refuses what a decoded query never holds.
+// matchQuery rejects names and values that cannot occur in a decoded query.
 func (v *validator) matchQuery(at Node, name string, exact []string) {
 	if strings.HasPrefix(name, "?") {
 		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is not part of the name", name)
@@ -233,11 +234,11 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 	}
 }
 
-// arrives refuses to go by a field that requests never have.
+// arrives rejects a setting that depends on a header which no request can have by the time it is read.
 func (v *validator) arrives(at Node, code, name string) {
 	plain := strings.ReplaceAll(name, "_", "-")
 	switch {
-	case !validToken(name): // which was said
+	case !validToken(name): // already reported
 	case strings.Contains(name, "*"):
 		v.errorNode(at, code, "write the whole name", "header %q: * is not a wildcard in a name", name)
 	case strings.EqualFold(name, "host"):
@@ -260,7 +261,7 @@ func isHopByHop(name string) bool {
 
 func (v *validator) routeListener(name *string) {
 	switch l := v.listenerOf[*name]; {
-	case v.failed[v.places[&v.config.Listeners].node]: // none of them is known
+	case v.failed[v.places[&v.config.Listeners].node]: // the listeners failed to decode
 	case l == nil:
 		v.errorf(name, CodeRouteListener, nearest(*name, keys(v.listenerOf)), "route matches listener %q, which does not exist", *name)
 	case !l.Protocol.HasRoutes():
@@ -268,8 +269,8 @@ func (v *validator) routeListener(name *string) {
 	}
 }
 
-// host requires an exact name, *.suffix, prefix.* or a pattern. It brings the first three into the form in which hosts
-// are compared: lower case, without a dot at its end.
+// host requires an exact name, *.suffix, prefix.* or a pattern. It converts the first three to the form in which hosts
+// are compared: lower case, without a trailing dot.
 func (v *validator) host(host *string) {
 	if pattern, ok := strings.CutPrefix(*host, "~"); ok {
 		if problem, hint := hostPatternProblem(pattern); problem != "" {
@@ -325,7 +326,7 @@ func (v *validator) matchPath(p *string) {
 	}
 }
 
-// quote is %q without doubled backslashes, of which regular expressions have many.
+// quote is like %q, but does not double backslashes, which are common in regular expressions.
 func quote(s string) string {
 	if strings.Contains(s, `"`) || !strconv.CanBackquote(s) {
 		return strconv.Quote(s)
@@ -336,6 +337,6 @@ func quote(s string) string {
 // PathPatternProblem is PathProblem for a regular expression.
 func PathPatternProblem(pattern string) (problem, hint string) { return patternProblem(pattern) }
 
-// PathProblem says why a prefix or exact path of a configuration matches no request,
-// and what to write instead; "" when it may match some.
+// PathProblem says why a configured prefix or exact path matches no request, and what to write instead. It returns ""
+// if the path can match.
 func PathProblem(path string) (problem, hint string) { return problemOfPath(path) }

@@ -15,7 +15,7 @@ import (
 // noteCode replaces the error code in notes.
 const noteCode = "note:"
 
-// maxNotes bounds the notes of a document. Each one costs the time to parse its route again.
+// maxNotes bounds the notes for a document, because each one requires parsing its route again.
 const maxNotes = 100
 
 // notes reports valid settings that are probably mistakes.
@@ -78,8 +78,8 @@ func (v *validator) noteListeners() {
 	}
 }
 
-// noteRouted reports a node without the programs that forward the packets of its connections
-// after the routers have chosen another node.
+// noteRouted warns about a node that uses BGP without XDP. When the routers move a connection to another node, nothing
+// would forward its packets back.
 func (v *validator) noteRouted() {
 	if c := v.config; c.Announce.BGP != nil && len(c.Fastpath.Interfaces) == 0 {
 		v.note(&c.Announce.BGP.AS, "write fastpath: { interfaces: [eth0] }, with the interface towards the routers",
@@ -87,7 +87,7 @@ func (v *validator) noteRouted() {
 	}
 }
 
-// takes reports whether requests of a listener can match.
+// takes reports whether requests to a listener can match m.
 func (m *Match) takes(l *Listener) bool {
 	return l.Protocol.HasRoutes() && (len(m.Listener) == 0 || slices.Contains(m.Listener, l.Name))
 }
@@ -114,8 +114,9 @@ func (v *validator) noteRoute(r *Route) {
 	}
 }
 
-// noteChangedHeaders reports conditions on a header that an earlier filter sets or removes. The rules of HAProxy run in
-// their order, so there a client could not meet such a condition with a value of its own.
+// noteChangedHeaders warns about conditions on a header that an earlier filter sets or removes. Conditions see the
+// header as the client sent it. That surprises users of HAProxy, whose rules run in order and so would see the changed
+// header.
 func (v *validator) noteChangedHeaders() {
 	for _, l := range v.config.Listeners {
 		v.noteChangedFor(l.Filters, nil)
@@ -124,7 +125,7 @@ func (v *validator) noteChangedHeaders() {
 		var before []FilterSpec
 		for _, l := range v.config.Listeners {
 			for i := range l.Filters {
-				if f := &l.Filters[i]; f.IsConditional() && r.Match.takes(l) { // others remove the headers before routing
+				if f := &l.Filters[i]; f.IsConditional() && r.Match.takes(l) { // unconditional filters remove the headers before routing
 					before = append(before, *f)
 				}
 			}
@@ -158,8 +159,9 @@ func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
 	}
 }
 
-// noteNot reports a not that reads like "neither a nor b" where that mistake forwards more requests. An entry of a list
-// states that its keys belong together.
+// noteNot warns about a not with several keys. It reads like "neither a nor b" but means "not both", and on a route
+// with a pool that mistake forwards more requests than intended. Writing it as a list entry shows that the keys are
+// meant together.
 func (v *validator) noteNot(r *Route) {
 	not := &r.Match.Not
 	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
@@ -176,8 +178,9 @@ func (v *validator) noteNot(r *Route) {
 	}
 }
 
-// notePools keeps each pool with a note from being shared with the next configuration, whose parser therefore reads it again
-// and knows its places. So the settings of a pool that is shared need no second look.
+// notePools adds the notes about pools. A pool with a note is not reused by the next configuration, so the next parser
+// reads it again and knows its positions. It follows that a reused pool had no notes, and its own settings need no
+// second check.
 func (v *validator) notePools() {
 	used, picking := v.usedPools(), v.config.PickingPools()
 	for _, p := range v.config.Pools {

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// The parser forgets the places in a route once it has checked it, and skips a route whose text it knows, because 100 000
-// routes would otherwise need a gigabyte. A note finds its place by decoding that one route again. It is therefore the
-// same in each style of YAML, and with or without Options.Previous.
+// The parser discards the positions within a route once it has checked it, and skips a route whose text it already
+// knows. Otherwise 100 000 routes would need a gigabyte. So a note finds its position by decoding that one route again.
+// The result is the same for every YAML style, and with or without Options.Previous.
 
 // noted is what a Config keeps if it was parsed with Options.Notes.
 type noted struct {
@@ -34,8 +34,8 @@ func (c *Config) Notes() Errors {
 	return c.noted.notes
 }
 
-// NoteAt returns a note about a route, for checks that need more than this package. It quotes the line only if the
-// configuration was parsed with Options.Notes.
+// NoteAt returns a note about a route, for checks outside this package. It quotes the line only if the configuration
+// was parsed with Options.Notes.
 func (c *Config) NoteAt(r *Route, message, hint string) *Error {
 	if place := c.placeIn(r, wholeRoute); place.doc != nil {
 		return place.note(message, hint)
@@ -48,12 +48,13 @@ func (c *Config) NoteAtFilter(f *FilterSpec, message, hint string) *Error {
 	return c.placeOf(f).note(message, hint)
 }
 
-// FatalNote returns a note with Error.Fatal about a whole file; "": about the configuration.
+// FatalNote returns a note, with Error.Fatal set, about a whole file. If file is "", it is about the whole
+// configuration.
 func FatalNote(file, hint, format string, args ...any) *Error {
 	return &Error{Code: noteCode, File: file, Message: fmt.Sprintf(format, args...), Hint: hint, Fatal: true}
 }
 
-// note also returns a note if the place is unknown.
+// note returns a note at the node's position, or without a position if that is unknown.
 func (n Node) note(message, hint string) *Error {
 	if n.doc == nil {
 		return &Error{Code: noteCode, Message: message, Hint: hint}
@@ -63,7 +64,7 @@ func (n Node) note(message, hint string) *Error {
 
 func wholeRoute(r *Route) any { return r }
 
-// placeIn returns the place of a value in a route. field returns the address of that value.
+// placeIn returns the position of a value in a route. The function field selects the value by returning its address.
 func (c *Config) placeIn(r *Route, field func(*Route) any) Node {
 	again, places := c.decodeAgain(slices.Index(c.Routes, r))
 	if again == nil {
@@ -72,7 +73,7 @@ func (c *Config) placeIn(r *Route, field func(*Route) any) Node {
 	return places[field(again)]
 }
 
-// placeOf returns the place of a filter. f.place is outdated if the route has moved since an earlier parse.
+// placeOf returns the current position of a filter. f.place is outdated if the route has moved since an earlier parse.
 func (c *Config) placeOf(f *FilterSpec) Node {
 	for i, r := range c.Routes {
 		for k := range r.Filters {

@@ -8,21 +8,22 @@ import (
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 )
 
-// texts has what a filter declares about placeholders.
+// texts holds what a filter declares about its placeholders.
 type texts struct {
 	templates []templateUse
 	keyed     []string // see KeysBy
-	otherHost *Node    // the setting that gives the backend another host than the requested one; may be nil
+	otherHost *Node    // the setting that gives the backend a different Host from the requested one, or nil
 }
 
-// templateUse is the place of a text with placeholders.
+// templateUse is a text with placeholders, and its position.
 type templateUse struct {
 	at Node
 	*placeholder.Template
 }
 
-// Template compiles a setting of a filter, whose place is the node. A document is refused if a name in it is neither a
-// placeholder nor a group of the route's pattern, or if a value would vary a stored response outside its key.
+// Template compiles a filter setting that is at this node. The document is rejected if a name in the text is neither a
+// placeholder nor a group in the route's pattern. It is also rejected if a value that is not in the cache key could
+// affect a stored response.
 func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template, error) {
 	t, err := placeholder.Parse(text, use)
 	if err != nil {
@@ -38,7 +39,7 @@ func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template,
 	return t, nil
 }
 
-// KeysBy declares the request headers that the filter, a cache, has in its keys.
+// KeysBy declares the request headers that the filter, which is a cache, includes in its keys.
 func (n Node) KeysBy(fields []string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.keyed = fields
@@ -60,7 +61,7 @@ func (v *validator) filterTemplates(filters []FilterSpec, paths []string) {
 	}
 }
 
-// names reports whether the placeholders of a text exist.
+// names checks that all placeholders in a text exist, and reports whether they do.
 func (v *validator) names(t templateUse, code string, groups []string) bool {
 	for _, value := range t.Values() {
 		switch {
@@ -93,8 +94,8 @@ func (v *validator) template(text *string, into placeholder.Destination, code st
 	return t
 }
 
-// hashKey compiles the key of a pool. It may have the groups of any route of the pool, so such a pool is checked again
-// in each document.
+// hashKey compiles a pool's hash key. The key may use the groups of any route to the pool, so such a pool is checked
+// again in each document instead of being reused.
 func (v *validator) hashKey(p *Pool) {
 	if p.Hash == nil || !v.has(&p.Hash.Key) {
 		return
@@ -109,7 +110,7 @@ func (v *validator) hashKey(p *Pool) {
 	if h.Template = v.template(&h.Key, placeholder.Key, CodeHash, groups); h.Template != nil && !h.Template.Varies() {
 		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
 	}
-	h.Client = h.Client || h.Key == "{client}" // which TCP connections have as well
+	h.Client = h.Client || h.Key == "{client}" // so that it also works for TCP connections
 }
 
 // serverName checks the placeholder in the server name of a pool.
@@ -123,7 +124,8 @@ func (v *validator) serverName(p *Pool) {
 	}
 }
 
-// routesNamedByHost rejects a Host that differs from the server name. Filters set it after the handshake.
+// routesNamedByHost rejects a filter that changes the Host on a route whose pool uses the requested host as its TLS
+// server name. The two would differ, because filters set the Host after the handshake.
 func (v *validator) routesNamedByHost() {
 	if !slices.ContainsFunc(v.config.Pools, func(p *Pool) bool { return p.TLS.NamedByHost() }) {
 		return

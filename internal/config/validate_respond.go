@@ -74,7 +74,8 @@ func (r *Respond) hasType() bool {
 // FileType returns the media type for the name of the file, or "".
 func (r *Respond) FileType() string { return fileTypes[strings.ToLower(path.Ext(r.File))] }
 
-// fileTypes replaces package mime, which reads files of the host: all nodes must send the same type.
+// fileTypes maps extensions to media types. Package mime is not used, because it reads files on the host, and all nodes
+// must send the same type.
 var fileTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".txt": "text/plain; charset=utf-8", ".css": "text/css; charset=utf-8",
 	".js": "text/javascript; charset=utf-8", ".json": "application/json", ".webmanifest": "application/manifest+json",

@@ -35,7 +35,7 @@ func (v *validator) route(r *Route) {
 	v.timeout(&r.Timeout)
 }
 
-// timeout records the omitted keys, and requires that an attempt ends before its request.
+// timeout records which keys are omitted, and requires that attempt is shorter than request.
 func (v *validator) timeout(t *RouteTimeout) {
 	t.DefaultRequest, t.DefaultIdle = !v.has(&t.Request), !v.has(&t.Idle)
 	t.DefaultTunnel, t.DefaultTotal = !v.has(&t.Tunnel), !v.has(&t.Total)
@@ -45,14 +45,14 @@ func (v *validator) timeout(t *RouteTimeout) {
 	}
 }
 
-// DefaultRetry is shared by all routes without the key.
+// DefaultRetry is shared by all routes that have no retry key.
 var DefaultRetry = sync.OnceValue(func() *Retry {
 	r := new(Retry)
 	shapeOf(reflect.TypeFor[Retry]()).setDefaults(reflect.ValueOf(r).Elem())
 	return r
 })
 
-// retry requires methods, and a time for an attempt only where another may follow.
+// retry checks the methods and statuses. It allows timeout.attempt only if another attempt can follow.
 func (v *validator) retry(r *Route) {
 	if r.Retry == nil {
 		r.Retry = DefaultRetry()
@@ -89,7 +89,7 @@ func (v *validator) action(r *Route) {
 	}
 }
 
-// filters hands each filter its configuration.
+// filters checks a list of filters. Each filter checks its own settings.
 func (v *validator) filters(filters []FilterSpec, paths []string) {
 	conditional := 0
 	for i := range filters {
@@ -109,7 +109,7 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 	v.filterTemplates(filters, paths)
 }
 
-// MaxConditional bounds the filters with conditions of a listener, and those of a route.
+// MaxConditional bounds the number of filters with conditions on one listener, and on one route.
 const MaxConditional = 32
 
 const pickBeforeCacheHint = "if it picks only by the URL and the cache's key, move it after the cache and set Cacheable; otherwise remove the cache"
@@ -147,7 +147,7 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 
 func (v *validator) filter(f *FilterSpec) {
 	if f.Name == "" {
-		return // reported
+		return // the decoder has reported it
 	}
 	check, known := v.options.Filters[f.Name]
 	if !known {
@@ -178,7 +178,8 @@ func (v *validator) filter(f *FilterSpec) {
 	}
 }
 
-// sharedStates checks that filters with common state agree about it, also those from Options.Previous.
+// sharedStates checks that filters which share state agree on its settings, including filters reused from
+// Options.Previous.
 func (v *validator) sharedStates() {
 	first := map[[2]string]string{}
 	for f := range v.config.allFilters {
@@ -193,7 +194,7 @@ func (v *validator) sharedStates() {
 	}
 }
 
-// filterPools reports pools that a filter refers to and that are none.
+// filterPools reports pools that a filter refers to but that do not exist.
 func (v *validator) filterPools(f *FilterSpec, refs []Node) {
 	for _, ref := range refs {
 		name, _ := scalarText(ref.node)

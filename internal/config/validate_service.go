@@ -47,7 +47,7 @@ func (v *validator) service(s *Service) {
 	v.poolExists(&s.Pool, s.Pool, "service")
 	a := s.Bind.Addr()
 	switch {
-	case !a.IsValid(): // reported
+	case !a.IsValid(): // the decoder has reported it
 	case a.IsUnspecified() || a.IsLoopback() || a.IsMulticast() || a.IsLinkLocalUnicast():
 		v.errorf(&s.Bind, CodeServiceBind, "give it an address of its own, which the network routes to this node",
 			"service %q cannot be at %s: its packets are forwarded to backends, which must have the same address", s.Name, a)
@@ -62,8 +62,8 @@ func (v *validator) service(s *Service) {
 	}
 }
 
-// distinctRange reports a range that shares a port with an earlier range, or with the owner of a single port.
-// Port 0 yields to both, so it conflicts only with itself.
+// distinctRange reports a port range that overlaps an earlier range, or a single port that something else binds. Port 0
+// gives way to both, so it conflicts only with another port 0.
 func (v *validator) distinctRange(s *Service, earlier []*Service, ownerOf func(port uint16) string) {
 	const hint = "split the range, or write port 0 for all ports that nothing else binds"
 	b := s.Bind
@@ -93,7 +93,8 @@ type proxyKey struct {
 	hint string
 }
 
-// proxyKeys returns those that p sets. A service hashes as maglev does, and a check uses the keys of connections.
+// proxyKeys returns the proxy-only keys that p sets. `balance: maglev` is allowed, because a service hashes in the same
+// way. So are protocol, tls and bind if the pool's check uses them.
 func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	const listener, affinity = "remove it, or use a listener with protocol: tcp", "remove it, and write affinity: client in the service"
 	keys := []proxyKey{
@@ -113,12 +114,12 @@ func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	return slices.DeleteFunc(keys, func(k proxyKey) bool { return !v.has(k.at) })
 }
 
-// servicePools rejects the keys of the proxy in pools that only services use.
+// servicePools rejects proxy-only keys in pools that only services use.
 func (v *validator) servicePools() {
 	var handled map[string]bool
 	for _, s := range v.config.Services {
 		p := v.poolOf[s.Pool]
-		if p == nil || !p.hasProxyKeys || p.OneAtATime() { // serviceFailover rejects the last
+		if p == nil || !p.hasProxyKeys || p.OneAtATime() { // serviceFailover rejects balance: first
 			continue
 		}
 		if handled == nil {
@@ -128,7 +129,7 @@ func (v *validator) servicePools() {
 			continue
 		}
 		handled[p.Name] = true
-		v.needsAll = v.needsAll || v.isShared(p) // for the places of its keys
+		v.needsAll = v.needsAll || v.isShared(p) // the errors need the positions of its keys
 		for _, k := range v.proxyKeys(p) {
 			v.errorf(k.at, CodeServicePool, k.hint, "%s has no effect in pool %q: service %q forwards packets by a hash", k.name, p.Name, s.Name)
 		}

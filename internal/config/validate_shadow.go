@@ -5,16 +5,15 @@ import (
 	"slices"
 )
 
-// routeKey is a host and a path of a route: "" for all hosts, and "/" for all paths.
+// routeKey is one host and one path of a route. "" stands for all hosts, and "/" for all paths.
 type routeKey struct{ host, path string }
 
-// maxSameKey bounds how many routes of one host and path a later one is compared
-// with.
+// maxSameKey bounds how many earlier routes with the same host and path a route is compared with.
 const maxSameKey = 100
 
-// noteShadowed reports routes that no request gets, because earlier ones match all
-// that they match. It finds those that one earlier route hides for each listener, path and
-// host, not those that several hide together.
+// noteShadowed warns about routes that get no requests, because earlier routes match everything that they match. It
+// finds a route only if, for each of its listeners, paths and hosts, a single earlier route hides it. It misses cases
+// in which several routes do so together.
 func (v *validator) noteShadowed() {
 	earlier := map[routeKey][]*Route{}
 	for _, r := range v.config.Routes {
@@ -80,8 +79,8 @@ func routeKeys(names, prefixes []string) func(yield func(routeKey) bool) {
 	}
 }
 
-// covers reports whether a route gets each request of a listener that another of a
-// narrower host and path matches.
+// covers reports whether the route one takes every request on listener l that the route other matches. The caller has
+// already established this for host and path.
 func (v *validator) covers(one, other *Route, l *Listener) bool {
 	a, b := &one.Match, &other.Match
 	methods := len(a.Method) == 0 || len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
@@ -93,15 +92,16 @@ func (v *validator) covers(one, other *Route, l *Listener) bool {
 	return a.takes(l) && methods && clients && coversHosts(a.SNI, b.SNI) && !excludes && values && !v.mayLeadBack(one.Redirect, l)
 }
 
-// isWithin reports whether one of some networks contains n. A file can change, so it is only within itself.
+// isWithin reports whether one of the networks contains n. A file's contents can change, so a file is contained only in
+// the same file.
 func (n Network) isWithin(networks []Network) bool {
 	return slices.ContainsFunc(networks, func(o Network) bool {
 		return n.File != "" && o.File == n.File || o.Prefix.Bits() <= n.Prefix.Bits() && o.Prefix.Contains(n.Prefix.Addr())
 	})
 }
 
-// mayLeadBack reports whether a redirection may lead to the address that was
-// requested. Such a route does not match.
+// mayLeadBack reports whether a redirect could lead to the URL that was requested. Its route does not match such a
+// request, so it hides no later route.
 func (v *validator) mayLeadBack(r *Redirect, l *Listener) bool {
 	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted.From) > 0)
 }

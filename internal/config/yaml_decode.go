@@ -9,9 +9,8 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// decoder reads YAML nodes into Go values. It is strict: unknown and repeated
-// keys, missing values and wrong types are errors, and it goes on after one to
-// find them all. The struct tags it knows:
+// decoder reads YAML nodes into Go values. It is strict: unknown and repeated keys, missing values and wrong types are
+// errors. It continues after an error, to find them all. It knows these struct tags:
 //
 //	yaml:"key"         the key; "-" is not read
 //	default:"2s"       the value when the key is absent, as the document would say it; lists by comma
@@ -23,18 +22,18 @@ import (
 //	by:"Name"          (lists of structs) a mapping whose keys go to that field, in order
 type decoder struct {
 	doc    *document
-	places map[any]Node // pointer to a decoded field -> where it stands
+	places map[any]Node // maps a pointer to each decoded field to its position
 	errs   Errors
-	failed map[ast.Node]bool // an error points at it
+	failed map[ast.Node]bool // nodes that already have an error
 
-	path  string // pools.*.check, to look up suggestions
+	path  string // the current key path, such as pools.*.check, for looking up hints
 	depth int
 }
 
 // maxErrors bounds the number of errors for one document.
 const maxErrors = 1000
 
-// nodeDecoder is implemented by types with their own form in documents.
+// nodeDecoder is implemented by types that decode their own YAML form.
 type nodeDecoder interface {
 	decodeNode(d *decoder, n ast.Node)
 }
@@ -48,15 +47,14 @@ func (d *decoder) errorf(n ast.Node, code, hint, format string, args ...any) {
 	d.report(n, code, hint, format, args...)
 }
 
-// report records an error whose value is still usable.
+// report records an error, without marking the value as failed.
 func (d *decoder) report(n ast.Node, code, hint, format string, args ...any) {
 	if len(d.errs) < maxErrors {
 		d.errs = append(d.errs, d.doc.errorNode(n, code, fmt.Sprintf(format, args...), hint))
 	}
 }
 
-// refuse records an error for an invalid value. Its hint comes from the table of
-// suggestions, if that has one.
+// refuse records an error for an invalid value. A matching entry in valueHints replaces the given hint.
 func (d *decoder) refuse(n ast.Node, code, hint, format string, args ...any) {
 	text, _ := scalarText(n)
 	d.errorf(n, code, hintForValue(d.path, text, hint), format, args...)
@@ -110,7 +108,7 @@ func (d *decoder) value(n ast.Node, v reflect.Value, f field) {
 	}
 }
 
-// plain follows anchors and aliases to the value and refuses tags.
+// plain follows anchors and aliases to the value, and rejects tags.
 func (d *decoder) plain(n ast.Node) (ast.Node, bool) {
 	for {
 		switch t := n.(type) {
@@ -173,7 +171,7 @@ func (d *decoder) scalar(n ast.Node, v reflect.Value, f field, read reader) {
 // structure reads a mapping by the struct's keys.
 func (d *decoder) structure(n ast.Node, v reflect.Value, f field) {
 	shape := shapeOf(v.Type())
-	shape.setDefaults(v) // names that stand outside (by:"Name") are not touched
+	shape.setDefaults(v) // leaves the name field (by:"Name") alone
 	if shape.short != nil {
 		if _, ok := scalarText(n); ok || n.Type() == ast.SequenceType && shape.short.inner.Kind() == reflect.Slice {
 			d.value(n, v.FieldByIndex(shape.short.index), *shape.short)
@@ -188,7 +186,7 @@ func (d *decoder) structure(n ast.Node, v reflect.Value, f field) {
 	for _, e := range entries {
 		sub, known := shape.fields[e.key]
 		if !known {
-			d.failed[n] = true // what seems to lack may stand under this key
+			d.failed[n] = true // a required key may just be misspelt, so do not report it as missing
 			d.errorf(e.node.Key, CodeUnknownKey, shape.keyHint(d.path, e.key), "unknown key %q", e.key)
 			continue
 		}
@@ -202,8 +200,8 @@ func (d *decoder) structure(n ast.Node, v reflect.Value, f field) {
 	}
 }
 
-// list reads a sequence, one value in its place, or a mapping whose keys name
-// the elements.
+// list reads a sequence, a single value that stands for a one-element sequence, or a mapping whose keys name the
+// elements.
 func (d *decoder) list(n ast.Node, v reflect.Value, f field) {
 	if f.by != "" {
 		d.named(n, v, f)
@@ -215,7 +213,7 @@ func (d *decoder) list(n ast.Node, v reflect.Value, f field) {
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(items), len(items)))
 	for i, item := range items {
-		if isCondition(v.Type().Elem()) { // its suggestions do not depend on the list
+		if isCondition(v.Type().Elem()) { // hints for conditions use the same path with or without a list
 			d.value(item, element(v, i), f.item(""))
 		} else {
 			d.at("*", item, element(v, i), f.item(""))
@@ -228,7 +226,7 @@ func isCondition(t reflect.Type) bool {
 	return t == reflect.TypeFor[Match]() || t == reflect.TypeFor[Conditions]()
 }
 
-// items returns the elements of a list of t; nil: n is no list.
+// items returns the elements of a list of t, or nil if n is not a list.
 func (d *decoder) items(n ast.Node, t reflect.Type, f field) []ast.Node {
 	if seq, ok := n.(*ast.SequenceNode); ok {
 		return append([]ast.Node{}, seq.Values...)
@@ -240,9 +238,8 @@ func (d *decoder) items(n ast.Node, t reflect.Type, f field) []ast.Node {
 	return []ast.Node{n}
 }
 
-// isElement reports whether n, which is no sequence, can be the only element of
-// a list of t. A mapping with none of t's keys is a list whose elements were
-// given names.
+// isElement reports whether n, which is not a sequence, can be the only element of a list of t. A mapping with none of
+// t's keys cannot: it is probably a list whose elements were given names by mistake.
 func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	m, ok := n.(ast.MapNode)
 	if !ok || isCondition(t) || reflect.PointerTo(t).Implements(reflect.TypeFor[nodeDecoder]()) {
@@ -263,8 +260,8 @@ func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	return false
 }
 
-// element is the i-th place of a slice. A pointer in it is never nil, also
-// when its value does not read.
+// element returns the i-th element of a slice, for decoding into. It allocates a pointer element, so that it is not nil
+// even if decoding fails.
 func element(v reflect.Value, i int) reflect.Value {
 	item := v.Index(i)
 	if item.Kind() == reflect.Pointer {
@@ -294,7 +291,7 @@ func (d *decoder) named(n ast.Node, v reflect.Value, f field) {
 	d.checkLength(n, len(entries), f)
 }
 
-// mapping reads a mapping with free keys.
+// mapping reads a mapping with arbitrary keys.
 func (d *decoder) mapping(n ast.Node, v reflect.Value, f field) {
 	entries, ok := d.entries(n, f)
 	if !ok {
@@ -398,14 +395,14 @@ func kindOf(n ast.Node) string {
 	return "text"
 }
 
-// quoted reports whether a string stands in quotes.
+// quoted reports whether a string is written in quotes.
 func quoted(n ast.Node) bool {
 	t := n.GetToken().Type
 	return t == token.SingleQuoteType || t == token.DoubleQuoteType
 }
 
-// validName reports whether a listener, pool or service can have a name. The name must be
-// safe in a path, a metric label and a backend's identity ("pool/address").
+// validName reports whether s is valid as the name of a listener, pool or service. A name must be safe in a path, a
+// metric label and a backend's identity ("pool/address").
 func validName(s string) bool {
 	if s == "" || len(s) > 63 {
 		return false

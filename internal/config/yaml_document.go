@@ -15,29 +15,29 @@ import (
 // The limits of a document.
 const (
 	maxDocument = 16 << 20
-	maxTokens   = 1_400_000 // that the parser gets at once; it takes half a kilobyte for each, and stack for each key
-	maxKeys     = 10_000    // of one mapping, besides those of yamltext.LiftPairs: its time grows with the square
+	maxTokens   = 1_400_000 // per call of the parser, which needs half a kilobyte per token and stack space per key
+	maxKeys     = 10_000    // per mapping, not counting lines that liftPairs removes; parsing time is quadratic in it
 	maxDepth    = 64
 	maxExpanded = 100_000 // values read through aliases
 )
 
-// document is a parsed text with what is needed to point into it.
+// document is a parsed YAML text, with what errors need to point at a position in it.
 type document struct {
 	file    string
 	flat    bool // it is a list of backends, see checkFlat
 	lines   []string
-	skipped int        // number of the lines before lines
-	routes  *routeList // if root lacks them, see outline
-	root    ast.Node   // nil: the document is empty
+	skipped int        // number of lines in the file that precede lines[0]
+	routes  *routeList // the routes, if they were left out of root; see outline
+	root    ast.Node   // nil if the document is empty
 	anchors map[*ast.AliasNode]ast.Node
-	uses    *uses // of the copy that a filter's settings are read through
+	uses    *uses // set only in the copy through which a filter reads its settings
 
-	pieces     map[ast.Node][]piece // of the lists in root, see outline
-	omitted    []string             // the text of the pieces that root lacks
+	pieces     map[ast.Node][]piece // the pieces of each list in root; see outline
+	omitted    []string             // the text of the pieces that were left out of root
 	tokenLines []int32              // the line of each token
 }
 
-// open reads the text as YAML. A document that is not whole gives one error.
+// open parses the text as YAML. It returns only the first syntax error.
 func open(file string, text []byte) (*document, *Error) {
 	return (&document{file: file}).read(text)
 }
@@ -50,7 +50,8 @@ func (d *document) read(text []byte) (*document, *Error) {
 	return d, d.parse(source, nil)
 }
 
-// load checks the characters of a text, and returns it with plain line ends.
+// load checks the characters of a text, and returns it with
+// line ends.
 func (d *document) load(text []byte) (string, *Error) {
 	if len(text) > maxDocument {
 		return "", &Error{Code: CodeTooLarge, File: d.file,
@@ -69,7 +70,7 @@ func (d *document) load(text []byte) (string, *Error) {
 	return source, nil
 }
 
-// parse sets the root from the text of the document without some of its lines.
+// parse sets the root from source, which is the document's text without the lines in gaps.
 func (d *document) parse(source string, gaps []gap) *Error {
 	tokens, err := d.scan(source, gaps)
 	if err != nil {
@@ -139,8 +140,7 @@ func invalidText(lines []string) (line, column int) {
 	return 0, 0
 }
 
-// scan cuts the text into tokens and bounds how many there are and how deep
-// they nest, before the parser recurses into them.
+// scan splits the text into tokens. It bounds their number and nesting depth before the parser recurses into them.
 func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
 	var tokens token.Tokens
 	var nested nesting
@@ -166,16 +166,16 @@ func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
 	}
 }
 
-// nesting counts what is open where a token stands.
+// nesting tracks the brackets, lists and mappings that are open at the current token.
 type nesting struct {
 	flow, dashes, line int
 
 	blocks []block // mappings without braces, outermost first
-	keys   int     // of the innermost
+	keys   int     // number of keys in the innermost mapping
 	last   *token.Token
 }
 
-// block is a mapping by the column of its keys.
+// block is a mapping without braces, identified by the column of its keys.
 type block struct{ column, keys int }
 
 func (n *nesting) tooDeep(t *token.Token) bool {
@@ -197,7 +197,7 @@ func (n *nesting) tooDeep(t *token.Token) bool {
 	return n.flow > maxDepth || n.dashes > maxDepth || len(n.blocks) > maxDepth
 }
 
-// leave ends the mappings right of a column.
+// leave closes the mappings that are indented further than column.
 func (n *nesting) leave(column int) {
 	for len(n.blocks) > 0 && n.blocks[len(n.blocks)-1].column > column {
 		n.blocks = n.blocks[:len(n.blocks)-1]
@@ -218,7 +218,7 @@ func (n *nesting) key(t *token.Token) {
 	n.keys = inner.keys
 }
 
-// syntaxError gives the parser's error our form.
+// syntaxError converts the parser's error to an Error.
 func (d *document) syntaxError(err error) *Error {
 	e, ok := err.(interface {
 		GetToken() *token.Token
@@ -230,7 +230,7 @@ func (d *document) syntaxError(err error) *Error {
 	return d.errorToken(e.GetToken(), CodeSyntax, e.GetMessage(), syntaxHint(e.GetMessage()))
 }
 
-// syntaxHint says what usually is behind a parser's message.
+// syntaxHint returns the usual fix for one of the parser's messages.
 func syntaxHint(message string) string {
 	switch {
 	case strings.Contains(message, "tab character"), strings.Contains(message, "'\t'"):
@@ -269,7 +269,7 @@ func (r *resolver) Visit(n ast.Node) ast.Visitor {
 	switch n := n.(type) {
 	case *ast.AnchorNode:
 		ast.Walk(r, n.Value)
-		r.named[n.Name.GetToken().Value] = n.Value // after its value: an alias cannot hold itself
+		r.named[n.Name.GetToken().Value] = n.Value // only after its value, so that an anchor cannot contain an alias to itself
 		return nil
 	case *ast.AliasNode:
 		name := n.Value.GetToken().Value
@@ -297,12 +297,11 @@ func (d *document) checkExpansion() *Error {
 	return d.errorNode(e.largest, CodeTooDeep, fmt.Sprintf("aliases expand to more than %d values", maxExpanded), "")
 }
 
-// expansion counts values: those that stand in the text, and those that
-// aliases repeat.
+// expansion counts the values that are written in the text, and those that aliases repeat.
 type expansion struct {
 	doc       *document
-	known     map[ast.Node]int // what an alias stands for -> its values
-	largest   ast.Node         // the alias that stands for the most
+	known     map[ast.Node]int // number of values in each aliased node
+	largest   ast.Node         // the alias that expands to the most values
 	largestOf int
 }
 
@@ -342,7 +341,7 @@ func (e *expansion) alias(n *ast.AliasNode) int {
 	return e.known[target]
 }
 
-// errorNode points at a node.
+// errorNode returns an error at the position of a node.
 func (d *document) errorNode(n ast.Node, code, message, hint string) *Error {
 	if n == nil {
 		return &Error{Code: code, File: d.file, Message: message, Hint: hint}
@@ -366,7 +365,8 @@ func (d *document) errorAt(line, column, width int, code, message, hint string) 
 	return e
 }
 
-// firstToken is where a node begins; a mapping's own token is its first colon.
+// firstToken returns the token with which a node begins. A mapping's own token does not serve, because that is its
+// first colon.
 func firstToken(n ast.Node) *token.Token {
 	switch n := n.(type) {
 	case *ast.MappingNode:

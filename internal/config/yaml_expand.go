@@ -12,10 +12,10 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Expand replaces ${NAME} in the values of a document by variables, and $${ by ${. Each value stays
-// one value, whatever the variable contains. Lines keep their numbers. Comments and blocks of text
-// (| and >) stay unchanged. The error is an Errors, with a place for each variable that is not set.
-// The text is valid even then, so that a caller can read the other settings.
+// Expand replaces ${NAME} in a document's values with the variable's value, and $${ with ${. Each value stays a single
+// value, whatever the variable contains. Lines keep their numbers. Comments and block scalars (| and >) stay unchanged.
+// The error is an Errors, with a position for each variable that is not set. The text is valid even then, so that a
+// caller can read the other settings.
 func Expand(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
 	var errs Errors
 	files := parts(file, text)
@@ -39,9 +39,10 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 	return joinParts(files), errs.sorted()
 }
 
-// newExpander reads a text with variables; nil: it is empty or not YAML.
+// newExpander parses a text with variables. It returns nil if the text is empty or not YAML.
 func newExpander(file string, text []byte, lookup func(string) (string, bool), open func(string, []byte) (*document, *Error)) *expander {
-	// Inside of [] and {}, the braces of a variable and the punctuation of its default would be YAML. The marks have the same width.
+	// Inside [] and {}, the parser would read a variable's braces and the punctuation in its default as YAML syntax. So
+	// they are replaced with marks, one character each, which keeps the columns intact.
 	marked := bracedName.ReplaceAllStringFunc(string(text), mark.Replace)
 	doc, problem := open(file, []byte(marked))
 	if problem != nil || doc.root == nil {
@@ -53,7 +54,7 @@ func newExpander(file string, text []byte, lookup func(string) (string, bool), o
 	return &expander{doc: doc, lines: strings.Split(marked, "\n"), lookup: lookup}
 }
 
-// The marks replace the punctuation in variables. They are private characters of Unicode.
+// The marks replace the punctuation in variables. They are Unicode private-use characters.
 const openMark = "\ue000"
 
 var (
@@ -66,11 +67,12 @@ type expander struct {
 	doc    *document
 	lines  []string
 	lookup func(string) (string, bool)
-	values []*ast.StringNode // with a variable, in the order of each line
+	values []*ast.StringNode // the values that contain a variable, from left to right within each line
 	errs   Errors
 }
 
-// visitRoutes collects the values with a variable in the routes that the root lacks. It reports whether they parse.
+// visitRoutes collects the values with a variable in the routes that were left out of the root. It reports whether
+// those routes parse.
 func (e *expander) visitRoutes() bool {
 	list := e.doc.routes
 	for i := 0; list != nil && i < len(list.entries); i++ {
@@ -108,7 +110,7 @@ func (e *expander) Visit(n ast.Node) ast.Visitor {
 	return e
 }
 
-// replace writes the value of a node with its variables into its line.
+// replace rewrites a node's value in its line, with the variables substituted.
 func (e *expander) replace(n *ast.StringNode) {
 	at := n.GetToken().Position
 	line := []rune(e.lines[at.Line-1])
@@ -134,7 +136,7 @@ var (
 	variableText = regexp.MustCompile(`\$\$\{|\$\{[^}]*\}?`)
 	variableName = regexp.MustCompile(`^\$\{([A-Za-z_][A-Za-z0-9_]*)(:-[^{]*)?\}$`)
 	groupNumber  = regexp.MustCompile(`^\$\{\d+\}$`)
-	// plainText has the form of names, numbers, durations and paths, which need no quotes.
+	// plainText matches names, numbers, durations and paths, which need no quotes.
 	plainText = regexp.MustCompile(`^[A-Za-z0-9/][A-Za-z0-9_./%-]*$`)
 )
 
@@ -163,7 +165,7 @@ func (e *expander) variable(n ast.Node, text string) string {
 	}
 	if !ok {
 		hint := "set it in the environment of lbd, give it a default as in ${" + name[1] + ":-TEXT}, or write $" + text + " for this text"
-		if name[1] == strings.ToLower(name[1]) { // as in other proxies
+		if name[1] == strings.ToLower(name[1]) { // a lower-case name is probably a variable from another proxy
 			hint = hintForValue("variable", text, hint)
 		}
 		e.report(n, hint, "variable %s is not set", name[1])

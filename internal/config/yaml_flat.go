@@ -13,8 +13,8 @@ const (
 	maxFlatEntries = 4 * MaxBackends // a backend and its keys
 )
 
-// checkFlat rejects tokens that no list of backends has. Such a list can come from a registry, and
-// the memory of a parsed value grows with the depth and the keys of the values around it.
+// checkFlat rejects tokens that cannot occur in a list of backends. Such a list can come from an untrusted registry,
+// and the parser's memory for each value grows with the depth and the keys around it.
 func (d *document) checkFlat(tokens token.Tokens) *Error {
 	if !d.flat {
 		return nil

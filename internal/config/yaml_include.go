@@ -13,10 +13,9 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Include returns a text followed by the files that its key include names, see parts. The key itself
-// becomes a comment, so that the result depends on no file. Relative patterns refer to the directory
-// of file, and lookup replaces their variables. Call Expand afterwards. The error is an Errors, and
-// the text is unchanged then.
+// Include returns text followed by the files that its include key names; see parts. The key itself becomes a comment,
+// so that the result depends on no other file. Relative patterns are resolved against the directory of file, and lookup
+// supplies their variables. Call Expand afterwards. On failure, it returns the text unchanged and an Errors.
 func Include(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
 	main := parts(file, text)[0].text
 	if !bytes.Contains(main, []byte("include")) {
@@ -89,9 +88,9 @@ func (in *includer) isNew(file string) bool {
 	return !seen
 }
 
-// matchingFiles returns the files of a pattern, sorted by name. Wildcards skip hidden files, such as
-// the locks of editors. Unlike filepath.Glob, it fails if the directory is missing or unreadable,
-// because a reload would otherwise remove all of its sites.
+// matchingFiles returns the files that match a pattern, sorted by name. Wildcards skip hidden files, such as editors'
+// lock files. Unlike filepath.Glob, it fails if the directory is missing or unreadable, because a reload would
+// otherwise remove all sites in that directory.
 func matchingFiles(pattern string) (files []string, err error) {
 	dir, name := filepath.Dir(pattern), filepath.Base(pattern)
 	if !strings.ContainsAny(name, "*?[") {
@@ -116,8 +115,8 @@ func matchingFiles(pattern string) (files []string, err error) {
 	return files, nil
 }
 
-// readIncluded reads a file of at most room bytes. It rejects an empty one, because a failed write
-// is more likely than intent.
+// readIncluded reads a file of at most room bytes. It rejects an empty file, which is more likely the result of a
+// failed write than intended.
 func readIncluded(file string, room int) ([]byte, error) {
 	switch info, err := os.Stat(file); {
 	case err != nil:
@@ -136,8 +135,8 @@ func readIncluded(file string, room int) ([]byte, error) {
 	return text, err
 }
 
-// withoutKey returns the text in which a key of the root is a comment, or spaces if it stands in
-// braces. All other keys keep their lines and columns.
+// withoutKey returns the text with one top-level key commented out, or blanked out if the root is in flow style. All
+// other keys keep their lines and columns.
 func (d *document) withoutKey(root *ast.MappingNode, index int) []byte {
 	lines := slices.Clone(d.lines)
 	from, next := firstToken(root.Values[index]).Position, root.End

@@ -9,8 +9,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Node is a part of a document with its place, for code that reads it outside this package.
-// A filter gets its settings as a Node. The zero Node is empty.
+// Node is a part of a document together with its position, for code outside this package. A filter gets its settings as
+// a Node. The zero Node is empty.
 type Node struct {
 	doc  *document
 	node ast.Node
@@ -45,8 +45,7 @@ func (n Node) Decode(v any) error {
 // IsEmpty reports whether the node has no value.
 func (n Node) IsEmpty() bool { return n.node == nil || isNull(n.node) }
 
-// Key returns the value of a key, or the node itself without such a key. Use it as the place
-// of an error.
+// Key returns the value of a key, or the node itself if there is no such key. Use it to position an error.
 func (n Node) Key(key string) Node {
 	m, ok := n.node.(ast.MapNode)
 	if !ok {
@@ -60,7 +59,7 @@ func (n Node) Key(key string) Node {
 	return n
 }
 
-// key returns the key itself, or the node without such a key.
+// key returns the node of the key itself, or n if there is no such key.
 func (n Node) key(key string) Node {
 	if m, ok := n.node.(ast.MapNode); ok {
 		for it := m.MapRange(); it.Next(); {
@@ -126,7 +125,7 @@ func (f *FilterSpec) decodeCondition(d *decoder, e entry) bool {
 		return false
 	}
 	outer := d.path
-	d.path = "routes.*.match" // for its suggestions
+	d.path = "routes.*.match" // so that the hints for match apply
 	d.value(e.node.Value, v.FieldByIndex(key.index), key)
 	d.path = outer
 	f.written += ", " + e.key + ": " + Node{d.doc, e.node.Value}.String()

@@ -14,14 +14,14 @@ type part struct {
 	text []byte
 }
 
-// partPrefix begins the line before an included file. The quoted name of the file follows.
+// partPrefix begins the line that separates an included file from the text before it. The file's quoted name follows.
 const partPrefix = "--- # included from "
 
 var partLine = regexp.MustCompile(`(?m)^` + partPrefix + `(".*")\r?\n`)
 
-// parts splits a text into its main file and the included files after it. Each of them is a YAML
-// document with its own line numbers and anchors. Workers, history and cluster get all files as one
-// text, so they never read one that has changed since.
+// parts splits a text into its main file and the included files after it. Each is a YAML document with its own line
+// numbers and anchors. The workers, the history and the cluster get all files as one text, so they never read a file
+// that has changed on disk since.
 func parts(file string, text []byte) (all []part) {
 	if len(text) > maxDocument || !bytes.Contains(text, []byte(partPrefix)) { // open reports the size
 		return []part{{file, text}}
@@ -78,7 +78,7 @@ func (p *parse) readFiles(files []part, choose func(key string) section) {
 	uniqueNames(v, "service", c.Services, func(s *Service) *string { return &s.Name })
 }
 
-// extend is append, but an empty list stays distinct from a missing one.
+// extend is like append, but keeps an empty list distinct from a nil one.
 func extend[T any](list, more []T) []T {
 	if list == nil {
 		return more
@@ -92,7 +92,7 @@ func uniqueNames[T any](v *validator, kind string, all []*T, nameOf func(*T) *st
 	for _, object := range all {
 		name := nameOf(object)
 		if at, twice := first[*name]; twice && at.doc == nil {
-			v.needsAll = true // the first one is shared
+			v.needsAll = true // the first one was reused, so its position is unknown
 		} else if twice {
 			hint := fmt.Sprintf("first in %s:%d", at.doc.file, firstToken(at.node).Position.Line)
 			v.errorf(name, CodeDuplicate, hint, "%s %q appears in two files", kind, *name)
@@ -102,7 +102,7 @@ func uniqueNames[T any](v *validator, kind string, all []*T, nameOf func(*T) *st
 	}
 }
 
-// LineIn names the place of a route: "12" in the main file (""), and "FILE:12" in an included one.
+// LineIn formats the position of a route: "12" in the main file (file is ""), and "FILE:12" in an included one.
 func LineIn(file string, line int) string {
 	if file == "" {
 		return strconv.Itoa(line)

@@ -7,25 +7,25 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// piece is the text of a pool, or of a certificate of a listener. A document can have thousands, so the parser gets
-// only those that a caller needs. It always gets the first and the last of a list: they show that the list is
-// what its indentation suggests.
+// piece is the text of one pool, or of one certificate entry in a listener. A document can have thousands, so the YAML
+// parser gets only those that a caller needs. It always gets the first and the last piece of a list, which confirm that
+// the list is what its indentation suggests.
 type piece struct {
 	text    string
 	line    int
-	start   int // in the document
+	start   int // byte offset in the document
 	omitted bool
 }
 
-// omitter reports whether the parser may skip a piece; nil: it skips none.
+// omitter reports whether the parser may skip a piece. A nil omitter skips none.
 type omitter func(text string) bool
 
 func omitAll(string) bool { return true }
 
-// findPieces returns the lists of pools and certificates that have a line or more for each entry.
+// findPieces returns the lists of pools and certificates in which each entry begins on its own line.
 func findPieces(source string, omit omitter) (lists [][]piece) {
 	if hasMark(source, '&') && hasMark(source, '*') {
-		return nil // an alias needs the text before it
+		return nil // an alias needs its anchor, which could be in a skipped piece
 	}
 	at, number, section := 0, 1, ""
 	for line := range strings.Lines(source) {
@@ -102,7 +102,7 @@ func (d *document) placePieces(lists [][]piece) bool {
 	return len(d.pieces) == len(lists)
 }
 
-// beginIn reports whether each piece that the parser got has the beginning of one node.
+// beginIn reports whether exactly one of the nodes begins in each piece that the parser got.
 func beginIn(nodes []ast.Node, list []piece) bool {
 	for _, p := range list {
 		if p.omitted {
@@ -119,14 +119,14 @@ func beginIn(nodes []ast.Node, list []piece) bool {
 	return len(nodes) == 0
 }
 
-// tokensIn returns the number of tokens from a line to before another.
+// tokensIn returns the number of tokens in the lines [from, to).
 func (d *document) tokensIn(from, to int) int {
 	first, _ := slices.BinarySearch(d.tokenLines, int32(from))
 	end, _ := slices.BinarySearch(d.tokenLines, int32(to))
 	return end - first
 }
 
-// otherPools omits the certificates, and the pools whose name is plain and not this one.
+// otherPools returns an omitter that skips all certificates, and every pool that clearly has a different name.
 func otherPools(pool string) omitter {
 	return func(text string) bool {
 		text = strings.TrimLeft(text, " ")

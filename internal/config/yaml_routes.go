@@ -17,16 +17,17 @@ import (
 // dash (YAML 1.2, section 8.2.1). If a piece of the text does not parse, callers read the whole document.
 type routeList struct {
 	file    string
-	key     *ast.MappingValueNode // in the document without the list
+	key     *ast.MappingValueNode // the routes key in the parsed document, where it has no value
 	text    string
 	entries []listEntry
-	last    bool // the document ends with it
+	last    bool // the list is the last thing in the document
 }
 
 // routeBatch is the largest number of routes that the parser gets at once.
 const routeBatch = 64
 
-// outline is open, but leaves the routes in document.routes if they are a list with dashes, and skips pieces.
+// outline is like open, but gives the parser less to do. If the routes are a list with dashes, it leaves them unparsed
+// in document.routes. It also skips the pieces that omit selects.
 func outline(file string, text []byte, omit omitter) (*document, *Error) {
 	d := &document{file: file}
 	source, err := d.load(text)
@@ -62,13 +63,13 @@ func outline(file string, text []byte, omit omitter) (*document, *Error) {
 	return whole, problem
 }
 
-// gap is lines of a document that the parser does not get.
+// gap is a run of lines in a document that the parser does not get.
 type gap struct {
-	after int // line of the text that it gets
-	lines int // of this gap and those before it
+	after int // the line that precedes the gap, numbered as the parser sees the text
+	lines int // total number of lines in this gap and all earlier ones
 }
 
-// without returns a text without some of its lines.
+// without returns source with the spans in cuts removed, and the resulting gaps.
 func without(source string, cuts []span) (rest string, gaps []gap) {
 	if len(cuts) == 0 {
 		return source, nil
@@ -85,7 +86,7 @@ func without(source string, cuts []span) (rest string, gaps []gap) {
 	return b.String() + source[from:], gaps
 }
 
-// lineWith returns the line in the document for one of the text that the parser gets.
+// lineWith converts a line number in the parser's text to the line number in the document.
 func lineWith(gaps []gap, line int) int {
 	if next, _ := slices.BinarySearchFunc(gaps, line, func(g gap, line int) int { return g.after - line }); next > 0 {
 		return line + gaps[next-1].lines
@@ -105,7 +106,8 @@ func (d *document) emptyKeyAt(line int) *ast.MappingValueNode {
 	return nil
 }
 
-// cutRoutes returns the routes of a text, their place, and the line of their key. The list is nil if it cannot be read apart.
+// cutRoutes returns the routes in a text, their span, and the line of the routes key. The list is nil if it cannot be
+// parsed separately.
 func cutRoutes(file, source string) (list *routeList, at span, keyLine int) {
 	for line := range strings.Lines(source) {
 		at.start, keyLine = at.start+len(line), keyLine+1
@@ -120,23 +122,23 @@ func cutRoutes(file, source string) (list *routeList, at span, keyLine int) {
 	at.end = at.start + entries[len(entries)-1].end
 	text := source[at.start:at.end]
 	if has := hasMark; has(source, '&') && (has(text, '*') || has(text, '&') && has(source, '*')) {
-		return nil, span{}, 0 // an alias needs the text before it
+		return nil, span{}, 0 // an alias needs its anchor in the same parse
 	}
 	return &routeList{file: file, text: text, entries: entries, last: at.end == len(source)}, at, keyLine
 }
 
-// textOf returns the text of the entries from one index to before another.
+// textOf returns the text of the entries [from, to).
 func (l *routeList) textOf(from, to int) string {
 	return l.text[l.entries[from].start:l.entries[to-1].end]
 }
 
-// parse returns the nodes of the entries from one index to before another, in a document of their own. That
-// has no root, and its tokens are not linked, so the settings of a filter keep no other node in memory.
+// parse returns the nodes of the entries [from, to), in a document of their own. That document has no root and its
+// tokens are unlinked, so that a filter's settings keep no other node in memory.
 func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
 	keys := 1
 	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].line
 	if to < len(l.entries) || !l.last {
-		source, keys = source+"end: here", 2 // the parser gives a missing value another column at the end of a text
+		source, keys = source+"end: here", 2 // at the end of a text, the parser would report a different column for a missing value
 	}
 	d := &document{file: l.file, lines: strings.Split(source, "\n"), skipped: line - 2}
 	if err := d.parse(source, []gap{{lines: d.skipped}}); err != nil {

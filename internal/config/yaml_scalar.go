@@ -13,7 +13,7 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// valueError is the problem of one value. The first %s in the message stands for the key.
+// valueError says what is wrong with one value. The first %s in the message stands for the key.
 type valueError struct{ code, message, hint string }
 
 // reader sets v from a scalar's text.
@@ -35,7 +35,8 @@ var (
 	readBool, readFloat = readerOf(CodeType, parseBool), readerOf(CodeType, parseFloat)
 )
 
-// readerOf returns a reader whose errors have the code, unless the value is out of range.
+// readerOf turns a parse function into a reader. Its errors have the given code, or CodeRange if the value is out of
+// range.
 func readerOf[T any](code string, parse func(string) (T, *scalarProblem)) reader {
 	return func(text string, v reflect.Value) *valueError {
 		value, problem := parse(text)
@@ -50,7 +51,7 @@ func readerOf[T any](code string, parse func(string) (T, *scalarProblem)) reader
 	}
 }
 
-// scalarReader returns the reader of a type, or nil if the type is no scalar.
+// scalarReader returns the reader for a type, or nil if the type is not a scalar.
 func scalarReader(t reflect.Type) reader {
 	if r, ok := readers[t]; ok {
 		return r
@@ -72,8 +73,7 @@ func scalarReader(t reflect.Type) reader {
 	return nil
 }
 
-// textOnly refuses numbers and booleans where text is wanted, and quoted text
-// where a number or boolean is.
+// textOnly rejects numbers and booleans where text is expected, and quoted text where a number or boolean is expected.
 func textOnly(n ast.Node, v reflect.Value, text string) (hint string, ok bool) {
 	kind := kindOf(n)
 	if v.Kind() == reflect.String && kind != "text" && scalarIsPlain(v.Type()) {
@@ -86,7 +86,7 @@ func textOnly(n ast.Node, v reflect.Value, text string) (hint string, ok bool) {
 	return "", true
 }
 
-// scalarIsPlain reports whether YAML's own kinds apply to the type.
+// scalarIsPlain reports whether a type is read as a plain YAML string, number or boolean, without a syntax of its own.
 func scalarIsPlain(t reflect.Type) bool {
 	_, own := readers[t]
 	return !own && !reflect.PointerTo(t).Implements(unmarshaler)

@@ -10,18 +10,18 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// checkSecret matches the paths of the settings with which a health check may sign in.
+// checkSecret matches the paths of the settings that may hold a health check's credentials.
 var checkSecret = regexp.MustCompile(`^/pools/[^/]+/check/((mysql|postgres|redis)/password|headers/.+|(steps/)?send(_hex)?)$`)
 
-// maskedSecret is a valid value for each of them.
+// maskedSecret replaces each secret. It is a valid value for all of those settings.
 const maskedSecret = "00"
 
-// MaskCheckSecrets returns a valid document without the credentials of its health checks: their
-// passwords, the values of their headers, and the texts that they send. Lines keep their numbers.
-// A value stays if another setting shares it by an alias.
+// MaskCheckSecrets returns a valid document without the credentials of its health checks: their passwords, the values
+// of their headers, and the texts that they send. Lines keep their numbers. A value is not masked if a setting that is
+// not secret shares it through an alias.
 //
-// The error names a file whose values cannot be replaced safely. The result is valid even then, and
-// has that file unchanged.
+// The error names a file whose values cannot be replaced safely. The result is valid even then, and contains that file
+// unchanged.
 func MaskCheckSecrets(file string, text []byte) (masked []byte, err error) {
 	files := parts(file, text)
 	for i, f := range files {
@@ -37,13 +37,14 @@ func MaskCheckSecrets(file string, text []byte) (masked []byte, err error) {
 	return joinParts(files), err
 }
 
-// lacksCheckSecrets saves the parser most files and pools.
+// lacksCheckSecrets is a quick test that lets most files and pools skip the parser.
 func lacksCheckSecrets(text string) bool {
 	has := func(key string) bool { return strings.Contains(text, key) }
 	return !has("check") || !has("password") && !has("headers") && !has("send")
 }
 
-// maskPart parses its result again, so that a wrong position from the parser changes no other setting.
+// maskPart masks the secrets in one file. It then parses the result and compares it with the original, in case a wrong
+// position from the parser has changed another setting.
 func maskPart(f part) ([]byte, bool) {
 	doc, problem := outline(f.file, f.text, lacksCheckSecrets)
 	if problem != nil {
@@ -78,9 +79,9 @@ func maskPart(f part) ([]byte, bool) {
 // leaf is one use of a scalar.
 type leaf struct {
 	node    ast.Node
-	path    string // its keys, each after a slash
+	path    string // the keys that lead to it, such as /pools/db/check/send
 	text    string
-	aliased bool // its source is at an earlier leaf
+	aliased bool // reached through an alias, so its text is at an earlier leaf
 }
 
 // leaves appends the scalars below a node, in the order of the document.
@@ -109,7 +110,7 @@ func (d *document) leaves(all []leaf, path string, n ast.Node) []leaf {
 	return all
 }
 
-// maskScalar writes maskedSecret in the place of a scalar, and blanks in that of its further lines.
+// maskScalar replaces a scalar with maskedSecret, and blanks any continuation lines.
 func maskScalar(lines []string, v leaf) {
 	at := v.node.GetToken().Position
 	if at.Line < 1 || at.Line > len(lines) {
@@ -122,7 +123,7 @@ func maskScalar(lines []string, v leaf) {
 		start += size
 	}
 	last, end, found := scalarEnd(lines, start, v)
-	for !found && start > 0 { // the parser adds the blanks after a value to its column
+	for !found && start > 0 { // the parser's column is too large by the number of blanks after the value
 		start--
 		last, end, found = scalarEnd(lines, start, v)
 	}
@@ -138,7 +139,7 @@ func maskScalar(lines []string, v leaf) {
 	lines[last] += rest
 }
 
-// scalarEnd returns the line and the byte at which a scalar ends that starts in the first line.
+// scalarEnd returns the line and byte offset at which a scalar ends. The scalar starts in lines[0] at offset start.
 func scalarEnd(lines []string, start int, v leaf) (line, end int, found bool) {
 	end = start
 	if _, isBlock := v.node.(*ast.LiteralNode); isBlock {

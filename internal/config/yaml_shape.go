@@ -9,13 +9,13 @@ import (
 	"sync"
 )
 
-// field has the tags of a struct field.
+// field holds the parsed tags of a struct field.
 type field struct {
 	key       string
-	name      string // of the Go field
+	name      string // the Go field's name
 	index     []int
-	inner     reflect.Type      // of its value, or what that points to
-	words     map[string]string // what a word stands for
+	inner     reflect.Type      // the field's type, with any pointer removed
+	words     map[string]string // maps words such as auto to their values
 	one       []string
 	by        string
 	low, high string
@@ -39,13 +39,13 @@ func (f field) item(key string) field {
 	return f
 }
 
-// shape has the keys and tags of a struct.
+// shape holds the keys and tags of a struct.
 type shape struct {
 	fields  map[string]field
 	keys    []string // in the order of the struct
 	needed  []string
 	short   *field
-	presets []preset // also of nested structs
+	presets []preset // defaults, including those of nested structs
 }
 
 // preset is the default of a field.
@@ -113,7 +113,7 @@ func (s *shape) addPresets(f field, t reflect.Type) {
 func (s *shape) setDefaults(v reflect.Value) {
 	for _, p := range s.presets {
 		value := p.value
-		if value.Kind() == reflect.Slice { // its user may change the elements
+		if value.Kind() == reflect.Slice { // copy it, because the caller may change the elements
 			value = reflect.MakeSlice(value.Type(), value.Len(), value.Len())
 			reflect.Copy(value, p.value)
 		}
@@ -121,7 +121,7 @@ func (s *shape) setDefaults(v reflect.Value) {
 	}
 }
 
-// setPreset sets the default of the tag. It panics on an invalid one.
+// setPreset sets v to the default in the field's tag. It panics if that is invalid.
 func (f field) setPreset(v reflect.Value) {
 	texts := []string{f.preset}
 	targets := []reflect.Value{v}

@@ -7,8 +7,8 @@ import "strings"
 
 // listEntry is an element of a list, with the comments and empty lines after it.
 type listEntry struct {
-	line       int // of its dash
-	start, end int // in the text of the list
+	line       int // the line of its dash
+	start, end int // byte offsets in the list's text
 }
 
 // findEntries returns the entries of the list with which a text begins, up to the next top-level key. first is the
@@ -77,7 +77,8 @@ func findBlock(text string, first int) (entries []listEntry) {
 	return entries
 }
 
-// hasNoValue reports whether a line, without its indentation, has a key with its colon and nothing else.
+// hasNoValue reports whether a line, without its indentation, consists only of key, which includes the colon, and
+// perhaps a comment.
 func hasNoValue(line, key string) bool {
 	value, ok := strings.CutPrefix(line, key)
 	return ok && isBlank(value) && !strings.HasPrefix(value, "#")

@@ -8,12 +8,12 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// The time of the parser grows with the square of a mapping's keys. So it gets long runs of lines such as
-// "name: pool" in pieces. The first and the last line of a run stay in their place, and the others join their
-// mapping afterwards.
+// The parser's time grows with the square of the number of keys in a mapping. So long runs of lines such as "name:
+// pool" are parsed in batches of pairsAtOnce. The first and the last line of a run stay in place, and the others are
+// inserted into their mapping afterwards.
 const pairsAtOnce = 250
 
-// liftedPairs has the tokens that were taken out of runs, by the key before them.
+// liftedPairs holds the tokens that were taken out of runs, indexed by the key that precedes them.
 type liftedPairs map[*token.Token]token.Tokens
 
 // liftPairs returns the tokens without the inner lines of long runs, and those lines.
@@ -35,7 +35,8 @@ func liftPairs(tokens token.Tokens) (rest token.Tokens, lifted liftedPairs) {
 	return rest, lifted
 }
 
-// leadingPairs returns the run with which the tokens begin, without its comments, and its length with them.
+// leadingPairs returns the run of pairs with which the tokens begin, without its comments. length counts the run's
+// tokens including the comments.
 func leadingPairs(tokens token.Tokens) (run token.Tokens, length int) {
 	isScalar := func(t *token.Token) bool {
 		return t.Type == token.StringType || t.Type == token.SingleQuoteType || t.Type == token.DoubleQuoteType

@@ -16,7 +16,8 @@ func GroupIndex(re *regexp.Regexp, name string) int {
 	return re.SubexpIndex(name)
 }
 
-// Groups returns the numbers and names of the groups that all paths of a route have. Patterns begin with "~".
+// Groups returns the numbers and names of the capture groups that all paths of a route have in common. Only patterns,
+// which begin with "~", have groups.
 func Groups(paths []string) (common []string) {
 	for i, path := range paths {
 		pattern, ok := strings.CutPrefix(path, "~")
@@ -38,8 +39,8 @@ func Groups(paths []string) (common []string) {
 	return common
 }
 
-// Problem describes the first name in t that is unknown or has two meanings, for a route with these groups; "": none.
-// nearest returns a hint with the candidate that resembles a word.
+// Problem describes the first name in t that is unknown or ambiguous on a route with these groups, or returns "".
+// nearest returns a hint with the candidate that most resembles a word.
 func (t *Template) Problem(groups []string, nearest func(word string, candidates []string) string) (problem, hint string) {
 	for _, v := range t.Values() {
 		switch isGroup := slices.Contains(groups, names[v.Kind]+v.Name); {
@@ -62,7 +63,7 @@ func (t *Template) Problem(groups []string, nearest func(word string, candidates
 	return "", ""
 }
 
-// foreign has hints for names that other proxies use.
+// foreign holds hints for names that other proxies use.
 var foreign = map[string]string{
 	"remote_addr": "write {client}", "remote_host": "write {client}", "remote_ip": "write {client}", "remote": "write {client}",
 	"client_ip": "write {client}", "ip": "write {client}", "remote_port": "write {client.port}", "hostport": "write {authority}",
@@ -70,7 +71,7 @@ var foreign = map[string]string{
 	"header": "write {header.NAME}", "cookie": "write {cookie.NAME}",
 }
 
-// candidates returns the names that an unknown one may have been meant to be.
+// candidates returns the valid names to compare with a misspelt one.
 func candidates(name string, groups []string) []string {
 	_, rest, _ := strings.Cut(name, ".")
 	all := slices.Clone(groups)
@@ -83,11 +84,13 @@ func candidates(name string, groups []string) []string {
 	return all
 }
 
-// CacheProblem describes a placeholder by which one client could choose a stored response of others; "": none. keyed
-// are the headers in the key of the route's cache. after: the filter follows the cache.
+// CacheProblem describes a placeholder through which one client could influence the stored response that others get, or
+// returns "". keyed lists the headers in the key of the route's cache. after is set if the filter comes after the
+// cache.
 //
-// The cache builds its key from the request as the filters before it leave it. So their host and path are in the key,
-// and a header is if the settings name it. Filters after the cache run for fetches, whose responses all clients share.
+// The cache builds its key from the request as the earlier filters leave it. So a host or path that they set is in the
+// key, but a header is only if keyed lists it. Filters after the cache run only for fetches, whose responses all
+// clients share.
 func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint string) {
 	use := t.Use
 	inKey := slices.ContainsFunc(keyed, func(name string) bool { return strings.EqualFold(name, use.Field) })
@@ -117,7 +120,7 @@ func cacheHint(k Kind, field string) string {
 		return "write proxy_headers: { real_ip: true } at the top of the file instead"
 	case k == Port && strings.EqualFold(field, "x-forwarded-port"):
 		return "write proxy_headers: { port: true } at the top of the file instead"
-	case k == Client || k == ClientPort: // with it in the key, no two clients would share a response
+	case k == Client || k == ClientPort: // if this were in the key, no two clients would share a response
 		return "remove the header; backends get the address in X-Forwarded-For, and with proxy_headers: { real_ip: true } in X-Real-IP"
 	}
 	return fmt.Sprintf("write cache: { key: { header: [%s] } } to store one for each value, or remove the header", field)
@@ -127,7 +130,7 @@ func (k Kind) isInURL() bool {
 	return k == Host || k == Authority || k == Path || k == Query || k == URI || k == URL || k == Parameter || k == Group
 }
 
-// IsIn reports whether a text that is not compiled has the name of a placeholder in braces.
+// IsIn reports whether an uncompiled text contains a known placeholder, such as {host}.
 func IsIn(text string) bool {
 	t, err := Parse(text, Use{Into: RequestField})
 	return err == nil && slices.ContainsFunc(t.Values(), func(v Value) bool { return v.Kind != Group })

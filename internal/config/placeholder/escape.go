@@ -7,10 +7,10 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// byteSet has the bytes that a destination takes unchanged.
+// byteSet marks the bytes that need no escaping at a destination.
 type byteSet [256]bool
 
-// visibleExcept returns the visible ASCII characters without some.
+// visibleExcept returns the set of visible ASCII characters that are not in others.
 func visibleExcept(others string) (s byteSet) {
 	for c := byte('!'); c <= '~'; c++ {
 		s[c] = strings.IndexByte(others, c) < 0
@@ -18,17 +18,19 @@ func visibleExcept(others string) (s byteSet) {
 	return s
 }
 
-// punctuation is that of ASCII without "-", "." and "_".
+// punctuation is all ASCII punctuation except "-", "." and "_".
 const punctuation = "!\"#$%&'()*+,/:;<=>?@[\\]^`{|}~"
 
 var (
-	inLabel     = visibleExcept(punctuation)
-	inComponent = visibleExcept(strings.NewReplacer("~", "", ":", "", "@", "").Replace(punctuation)) // of a path or a query
-	inEncoded   = visibleExcept(strings.NewReplacer("~", "", "%", "", "/", "").Replace(punctuation)) // a part of a path in a query
-	inPath      = visibleExcept(`?#\`)
-	inQuery     = visibleExcept("#")
-	inCookie    = visibleExcept(`;,"\`) // RFC 6265, section 4.1.1
-	inField     = func() (s byteSet) {  // RFC 9110, section 5.5
+	inLabel = visibleExcept(punctuation)
+	// Within one path segment or query value.
+	inComponent = visibleExcept(strings.NewReplacer("~", "", ":", "", "@", "").Replace(punctuation))
+	// A part of a path that is inserted into a query.
+	inEncoded = visibleExcept(strings.NewReplacer("~", "", "%", "", "/", "").Replace(punctuation))
+	inPath    = visibleExcept(`?#\`)
+	inQuery   = visibleExcept("#")
+	inCookie  = visibleExcept(`;,"\`) // RFC 6265, section 4.1.1
+	inField   = func() (s byteSet) {  // RFC 9110, section 5.5
 		for c := range s {
 			s[c] = c >= ' ' && c != 0x7f || c == '\t'
 		}
@@ -36,8 +38,8 @@ var (
 	}()
 )
 
-// Append appends the text of a value of part p, and percent-encodes the bytes that have a meaning at the destination.
-// The text of a parameter must be as in the query: Append decodes it.
+// Append appends text, which is a value for part p, and percent-encodes the bytes that have a meaning at the
+// destination. Pass a query parameter's text still encoded, because Append decodes it.
 func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 	const hex = "0123456789ABCDEF"
 	kept := t.Use.keeps(p, kind)
@@ -66,7 +68,7 @@ func (t *Template) Append(dst []byte, p *Part, kind Kind, text string) []byte {
 	return dst
 }
 
-// keeps returns the bytes that need no escape; nil: all.
+// keeps returns the bytes that need no escaping, or nil if none need it.
 func (u Use) keeps(p *Part, kind Kind) *byteSet {
 	switch u.Into {
 	case RequestField, ResponseField:

@@ -1,6 +1,6 @@
-// Package placeholder lets a setting contain parts of a request, such as "{scheme}://{host}". A client chooses
-// these parts, so plain substitution would let it add a header or leave a directory. A template is therefore
-// compiled for the place to which its text goes, and escapes each part for that place.
+// Package placeholder lets a setting contain parts of a request, such as "{scheme}://{host}". The client controls these
+// parts, so plain substitution would let it inject a header or escape from a directory. A template is therefore
+// compiled for its destination, and escapes each part accordingly.
 //
 // A Template never changes, and may be used concurrently. A filter compiles one with config.Node.Template, which also
 // checks it against its route, and expands it with l7.Session.Expand. Start at Parse.
@@ -23,14 +23,14 @@ type Template struct {
 // Part is a placeholder with the text before it.
 type Part struct {
 	Before  string
-	OneOf   []Value // the first one that is not empty counts
+	OneOf   []Value // alternatives; the first that is not empty is used
 	InQuery bool    // it follows the "?" of a URL
 }
 
 // Value names a part of a request.
 type Value struct {
 	Kind Kind
-	Name string // of the header, parameter, cookie or group
+	Name string // the name of the header, parameter, cookie or group
 }
 
 // Kind is a source of values.
@@ -59,10 +59,10 @@ const (
 	Header
 	Parameter
 	Cookie
-	Group // of the pattern of the route's path
+	Group // a capture group in the route's path pattern
 )
 
-// names has the name of each kind. One that ends with a dot is followed by Value.Name.
+// names holds the name of each kind. A name that ends with a dot is followed by Value.Name.
 var names = [...]string{
 	Client: "client", ClientPort: "client.port", Scheme: "scheme", Host: "host", Port: "port", Method: "method", Path: "path",
 	Query: "query", URI: "uri", TLSVersion: "tls.version", TLSServerName: "tls.server_name", TLSSubject: "tls.subject",
@@ -75,12 +75,14 @@ func (v Value) String() string { return "{" + names[v.Kind] + v.Name + "}" }
 // Use describes where a text goes.
 type Use struct {
 	Into  Destination
-	Field string // name of the header, or of the field of the log
-	// BeforeCache: the text is complete before a cache or a backend gets the request, and neither of them gets it.
+	Field string // name of the header or log field
+	// BeforeCache is set if the text is expanded before a cache or a backend gets the request, and is not passed to
+	// either.
 	BeforeCache bool
 }
 
-// Destination is a kind of place. It decides about escapes and about the placeholders that a text may have.
+// Destination says where an expanded text goes. It determines how values are escaped, and which placeholders are
+// allowed.
 type Destination uint8
 
 // The destinations.
@@ -94,20 +96,22 @@ const (
 	RedirectHost                     // the host of a Location
 	Target                           // the path, query and fragment of a Location, or the target of a subrequest
 	PlainText                        // the body of a response that no browser interprets
-	Key                              // input of a hash, with one spelling for each value
+	Key                              // the input to a hash, in which each value has one canonical spelling
 	LogField                         // a field of the access log, whose format has its own escapes
 )
 
 var (
-	// braces finds placeholders, and those that doubled braces or a $ make plain text. JSON has none.
+	// braces finds placeholders, including those that are escaped with doubled braces or a leading $. It matches
+	// nothing in JSON.
 	braces = regexp.MustCompile(`\{\{ *\w[^{}"':,]*\}\}|\$?\{ *\w[^{}"':,]*\}`)
 	// numbered finds references to groups as nginx and HAProxy write them.
 	numbered = regexp.MustCompile(`[$\\]\{?(\d)`)
-	// alone finds those that are a whole value or segment. Others may be part of a price or a password in a header.
+	// alone finds such references when they are a whole value or path segment. Elsewhere in a header, $1 may be part of
+	// a price or a password.
 	alone = regexp.MustCompile(`(?:^|/)[$\\][1-9](?:/|$)`)
 )
 
-// Parse compiles a text. It takes an unknown name for that of a group, which the caller must look up.
+// Parse compiles a text. It treats an unknown name as the name of a group, which the caller must look up.
 func Parse(text string, use Use) (*Template, error) {
 	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && (!use.isField() && use.Into != PlainText || alone.MatchString(text)) {
 		return nil, fmt.Errorf("%s is plain text here; write {%s} for a group of the route's pattern", m[0], m[1])
@@ -190,7 +194,8 @@ func (t *Template) Values() (all []Value) {
 	return all
 }
 
-// Sample returns the text with "/x" for each path and group and "x" for other placeholders, to check the rest.
+// Sample returns the text with dummy values, so that its fixed parts can be validated. It uses "/x" for a path or
+// group, "1" for a port, and "x" for other placeholders.
 func (t *Template) Sample() string {
 	var b strings.Builder
 	for _, p := range t.Parts {

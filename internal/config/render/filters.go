@@ -15,10 +15,11 @@ import (
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
-// nameInText returns the name by which the text and lbctl call a filter that is a Go value. No stock filter has such a name.
+// nameInText returns the name that the rendered text and lbctl use for a filter that is a Go value. It cannot collide
+// with a stock filter's name.
 func nameInText(f l7.Filter) string { return f.Name + "()" }
 
-// Builders returns what the text needs besides the stock filters.
+// Builders returns the builders for the program's own filters, which the text needs in addition to the stock filters.
 func (d *Document) Builders() map[string]l7.Builder {
 	all := map[string]l7.Builder{}
 	for _, f := range d.filters {
@@ -39,13 +40,14 @@ func (d *Document) build(s l7.Settings) (l7.Filter, error) {
 	return f, nil
 }
 
-// fieldFilter stands for a function in a field other than Filters.
+// fieldFilter is a filter that stands for a function set outside Filters, such as Route.Handler.
 type fieldFilter struct {
 	l7.Filter
 	place string
 }
 
-// withFilters returns a struct in which such functions have become filters.
+// withFilters returns a copy of a Listener or Route in which GetCertificate or Handler has been turned into a filter.
+// It returns other values unchanged.
 func (w *writer) withFilters(place string, v any) any {
 	switch v := v.(type) {
 	case public.Listener:
@@ -100,8 +102,9 @@ func (w *writer) filter(indent, place string, f public.Filter) {
 	}
 }
 
-// reference writes the name and the ID of a program's filter. The cache tells the responses of routes apart by that text,
-// and outlasts upgrades. So the ID depends on the conditions of the filter's route, and never on other routes.
+// reference writes the name and ID of a program's filter. The cache uses that text to tell the responses of routes
+// apart, and survives upgrades. So the ID must stay the same across builds: it depends on the conditions of the
+// filter's route, and never on other routes.
 func (w *writer) reference(indent, place string, f l7.Filter) {
 	f.Name = cmp.Or(f.Name, functionName(f))
 	keepFirst(w.seen, "Start", &f.Start)
@@ -132,9 +135,9 @@ type sharedFunc struct {
 	closure unsafe.Pointer
 }
 
-// keepFirst removes a function that an earlier filter has in the same field. Go cannot compare functions, and
-// reflect.Value.Pointer is the same for all closures of one literal. But a function value is a pointer to its closure,
-// which its copies share.
+// keepFirst sets *f to nil if an earlier filter has the same function in the same field. Go cannot compare functions,
+// and reflect.Value.Pointer is the same for all closures of one literal. But a function value is a pointer to its
+// closure, and copies share that pointer, so keepFirst compares it.
 func keepFirst[F any](seen map[sharedFunc]bool, field string, f *F) {
 	id := sharedFunc{field, *(*unsafe.Pointer)(unsafe.Pointer(f))}
 	if seen[id] {

@@ -1,6 +1,6 @@
 // Package render turns a program's config.Config into YAML, so that it takes the same path as a configuration file and
-// gets the same defaults and checks. Functions cannot be text: the text refers to them, and each process of the program
-// renders the Config itself to find them.
+// gets the same defaults and checks. Functions cannot be written as text, so the text refers to them by ID. Each
+// process of the program renders the Config itself to map those IDs to its functions.
 package render
 
 import (
@@ -22,22 +22,22 @@ import (
 	"github.com/cirque-lb/lb/l7/setting"
 )
 
-// Document is a rendered configuration. Its text must not pass config.Expand.
+// Document is a rendered configuration. Do not pass its text to config.Expand.
 type Document struct {
 	Text     []byte
 	Checks   map[string]public.CheckFunc    // by the value of check.func, which is the name of the pool
-	Discover map[string]public.DiscoverFunc // likewise
+	Discover map[string]public.DiscoverFunc // by the value of discover.func, which is also the pool's name
 
 	filters map[string]l7.Filter // by their ID in the text
 	places  []string             // the Go expression for each line
 }
 
-// Config renders a configuration. build identifies the executable, see Owns. The error is a config.Errors with the
-// values that no text can express; the parser finds all others.
+// Config renders a configuration. build identifies the executable; see Owns. The error is a config.Errors that lists
+// the values that cannot be written as text. The parser finds all other errors.
 func Config(c *public.Config, build string) (*Document, error) {
 	w := newWriter()
 	w.line("", "Config", "") // for the signature
-	w.line("", "Config", "") // keeps it out of the first section, which the nodes of a cluster compare
+	w.line("", "Config", "") // a blank line keeps the signature out of the first section, which cluster nodes compare
 	w.fields("", "Config", reflect.ValueOf(*c))
 	if w.errs != nil {
 		return nil, w.errs
@@ -54,14 +54,14 @@ func Backends(all []public.Backend) *Document {
 	return &w.Document
 }
 
-// Owns reports whether the references in a text mean the filters of d: the same executable has rendered it, and had
-// its filters on the same listeners and routes.
+// Owns reports whether the filter references in a text refer to d's filters. That is so if the same executable rendered
+// the text, with its filters on the same listeners and routes.
 func (d *Document) Owns(text []byte) bool {
 	return bytes.HasPrefix(text, d.Text[:bytes.IndexByte(d.Text, '\n')+1])
 }
 
-// Locate gives the errors of the parser their places in Go, instead of lines that the programmer has never seen. file is
-// the name under which the text was parsed.
+// Locate rewrites the parser's errors to point at Go fields, instead of at YAML lines that the programmer has never
+// seen. file is the name under which the text was parsed.
 func (d *Document) Locate(err error, file string) error {
 	es, ok := errors.AsType[config.Errors](err)
 	if !ok {
@@ -80,13 +80,13 @@ func (d *Document) Locate(err error, file string) error {
 type writer struct {
 	Document
 	errs   config.Errors
-	layout hash.Hash                 // of the places of the program's filters
+	layout hash.Hash                 // hashes the positions of the program's filters
 	counts map[[sha256.Size]byte]int // filters so far, by the digest of their owner
 	seen   map[sharedFunc]bool
 
-	pool      string // the name of the pool that is written
-	owner     string // identifies the route or listener that is written
-	afterDash bool   // the line has only the dash of a list's element so far
+	pool      string // the name of the pool that is being written
+	owner     string // identifies the route or listener that is being written
+	afterDash bool   // the current line holds only a list element's dash so far
 }
 
 func newWriter() *writer {
@@ -111,7 +111,8 @@ func (w *writer) line(indent, place, text string) {
 
 func (w *writer) word(text string) { w.Text, w.afterDash = append(w.Text, " "+text...), false }
 
-// quote writes only ASCII, so that no character of a value can end its line. YAML has all escapes that this yields.
+// quote quotes text using only ASCII, so that no character in a value can end its line. YAML supports all the escapes
+// that this produces.
 func (w *writer) quote(place, text string) string {
 	if !utf8.ValidString(text) {
 		w.errorf(place, "the text is not valid UTF-8")
@@ -135,7 +136,7 @@ func (w *writer) fields(indent, place string, v reflect.Value) (some bool) {
 	return some
 }
 
-// value writes what follows a key or a dash. Its further lines get the indentation.
+// value writes what follows a key or a dash. Any further lines are indented by indent.
 func (w *writer) value(indent, place string, v reflect.Value, unit string) {
 	if word, ok := w.scalar(place, v.Interface(), unit); ok {
 		w.word(word)
