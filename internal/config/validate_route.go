@@ -160,11 +160,6 @@ func (v *validator) filter(f *FilterSpec) {
 	f.shared = used.shared
 	v.clusterLimit(f)
 	v.filterPools(f, used.pools)
-	for _, n := range used.pools {
-		if name, ok := scalarText(n.node); ok {
-			f.pools = append(f.pools, name)
-		}
-	}
 	for _, field := range used.fields {
 		v.arrives(field.at, CodeFilter, field.name)
 	}
