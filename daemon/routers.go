@@ -27,10 +27,10 @@ func (h *handover) connections() (fds []int) {
 // resumeSessions continues the sessions of the previous binary.
 func (d *daemon) resumeSessions() {
 	if d.handover != nil {
-		d.speaker.Resume(d.config.Announce.BGP, d.handover.Sessions)
+		d.speaker.Resume(d.handover.Sessions)
 		d.handover.Sessions = nil
 	}
-	d.speaker.Resume(d.config.Announce.BGP, d.storedSessions)
+	d.speaker.Resume(d.storedSessions)
 	d.storedSessions = nil
 }
 

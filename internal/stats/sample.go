@@ -188,6 +188,6 @@ type Stats struct {
 	Memory      int64 `json:"memory,omitempty"`       // bytes that the worker uses
 	MemoryLimit int64 `json:"memory_limit,omitempty"` // its limits.memory, with auto resolved
 
-	Handover *Handover     `json:"handover,omitempty"` // nil if the worker is not draining, or its version does not count
+	Handover *Handover     `json:"handover,omitempty"` // nil if the worker is not draining
 	Drains   []WorkerDrain `json:"-"`                  // only in a node's sum: its draining workers, and the last that exited
 }

@@ -9,8 +9,7 @@ const (
 	FDDisks   = 7 // the first disk of the cache, if there is one
 )
 
-// The supervisor sets these variables in a worker's environment. They are not arguments, because workers of earlier
-// versions reject unknown arguments.
+// The supervisor sets these variables in a worker's environment.
 const (
 	CacheVariable = "LBD_WORKER_CACHE"       // set if the cache's memory is open as FDCache
 	DisksVariable = "LBD_WORKER_CACHE_DISKS" // one timeout per cache disk; the disks are open from FDDisks onwards

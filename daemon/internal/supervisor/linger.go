@@ -114,9 +114,7 @@ func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 func (sv *Supervisor) runFollow(w *worker, has *Update) {
 	for {
 		sv.mu.Lock()
-		// If drain.timeout is as long as drain.linger, the deadlines do not show whether the worker lingers. Only its
-		// handover counters then distinguish it from a version that cannot linger.
-		u, follows := sv.update, w.conn != nil && (w.drain.End.After(w.drain.LingerFrom) || w.stats.Handover != nil)
+		u, follows := sv.update, w.conn != nil
 		if sv.options.Compiled && w.set != sv.current { // it may run a different build
 			follows = false
 		}

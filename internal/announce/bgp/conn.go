@@ -233,10 +233,3 @@ func (h *Handover) take() (*net.TCPConn, *Session) {
 	h.Session.Resume(time.Now())
 	return c, h.Session
 }
-
-// drop closes the connection of a handover.
-func (h *Handover) drop() {
-	if conn, _ := h.take(); conn != nil {
-		conn.Close()
-	}
-}

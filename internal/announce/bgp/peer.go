@@ -64,7 +64,7 @@ type peer struct {
 // start connects to a router, or continues a session with it. If after is set, it first
 // waits for the end of the previous session with this router.
 func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan struct{}) *peer {
-	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}), handover: Handover{AS: as, Config: &c},
+	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}), handover: Handover{AS: as, Config: c},
 		state: api.BGPPeer{Address: c.Address, Interface: c.Interface, AS: c.AS, State: connecting, Since: time.Now(), VIPs: []netip.Addr{}}}
 	if h != nil {
 		p.state.Address = h.Peer

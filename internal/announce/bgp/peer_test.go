@@ -80,7 +80,7 @@ func TestAResumedSessionEndsIfItsSettingsHaveChanged(t *testing.T) {
 			t.Fatal(err)
 		}
 		next := NewSpeaker(func(lb.Event) {})
-		next.Resume(c.next, sessions)
+		next.Resume(sessions)
 		resumed := next.peers[address.String()]
 		next.Announce(c.next, nil)
 		if resumed == nil || (resumed.reason() != 0) != c.ends {

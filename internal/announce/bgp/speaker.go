@@ -43,30 +43,18 @@ type Handover struct {
 	Socket  int           `json:"socket,omitempty"`  // descriptor of the connection
 	Session *Session      `json:"session,omitempty"` // nil if there is no connection
 	BFD     *bfd.Handover `json:"bfd,omitempty"`
-	// AS and Config are the settings that the session began with. Config is nil if they are unknown.
-	AS     uint32          `json:"as,omitempty"`
-	Config *config.BGPPeer `json:"config,omitempty"`
+	// AS and Config are the settings that the session began with.
+	AS     uint32         `json:"as,omitempty"`
+	Config config.BGPPeer `json:"config"`
 }
 
 // Resume continues the sessions of a previous process, and owns the sockets. Their routes stay
 // until the first call of Announce, which also ends the sessions whose settings have changed.
-func (s *Speaker) Resume(c *config.BGPSettings, previous []Handover) {
+func (s *Speaker) Resume(previous []Handover) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range previous {
-		if h.Config != nil {
-			s.peers[h.Config.Name()] = s.start(h.AS, *h.Config, &h, nil)
-			continue
-		}
-		at := -1
-		if c != nil {
-			at = slices.IndexFunc(c.Peers, func(p config.BGPPeer) bool { return p.Address == h.Peer })
-		}
-		if at < 0 {
-			h.drop()
-			continue
-		}
-		s.peers[h.Peer.String()] = s.start(c.AS, c.Peers[at], &h, nil)
+		s.peers[h.Config.Name()] = s.start(h.AS, h.Config, &h, nil)
 	}
 }
 

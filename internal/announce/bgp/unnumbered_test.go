@@ -127,7 +127,7 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 				}
 			})
 			defer s.Close()
-			s.Resume(c, sessions)
+			s.Resume(sessions)
 			resumed := s.peers["eth0"]
 			c.Peers[0].VIPs = []string{"192.0.2.0/24", vip6.Addr().String()}
 			s.Announce(c, vips)
