@@ -23,8 +23,8 @@ type Cache struct {
 	index   atomic.Pointer[index]
 }
 
-// New adds a cache to an engine that does not run yet. shared is from OpenMemory and disks from OpenDisks.
-// If shared is nil, the cache creates its own memory when a route needs it.
+// New adds a cache to an engine that is not running yet. shared comes from OpenMemory and disks from OpenDisks. If
+// shared is nil, the cache creates its own memory when a route needs it.
 func New(en *engine.Engine, channel *peers.Channel, shared *os.File, disks []Disk) *Cache {
 	c := &Cache{OwnerWait: DefaultOwnerWait, engine: en, peers: channel, Memory: sharedMemory{shared: shared, disks: disks, log: en.Log}}
 	c.Memory.threads = len(en.Threads)
@@ -49,14 +49,14 @@ func (ca *Cache) owners() *peers.Set {
 	return ca.peers.Nodes()
 }
 
-// OwnersChanged makes fetches give up the nodes that no longer own their response.
+// OwnersChanged makes running fetches abandon any node that no longer owns the response they are fetching.
 func (ca *Cache) OwnersChanged() {
 	for _, t := range ca.Threads {
 		t.Loop.Post(t.leaveFormerOwners)
 	}
 }
 
-// index has the caches of one configuration.
+// index maps the routes of one configuration to their caches.
 type index struct {
 	snapshot   *engine.Snapshot
 	caches     map[*engine.Route]*RouteCache
@@ -64,7 +64,7 @@ type index struct {
 	NodeRoutes map[nodeRouteKey]nodeRoute // for requests of the nodes that share the cache
 }
 
-// IndexOf returns the index of a configuration. It keeps the last one.
+// IndexOf returns the index of a configuration. It caches the most recent result.
 func (ca *Cache) IndexOf(s *engine.Snapshot) *index {
 	if last := ca.index.Load(); last != nil && last.snapshot == s {
 		return last
@@ -98,20 +98,20 @@ type thread struct {
 	*engine.Thread
 	cache *Cache
 
-	store      *cachestore.Store // of writer
+	store      *cachestore.Store // the store that writer belongs to
 	writer     *cachestore.Writer
 	Flights    map[string]*flight
 	unused     freelist.List[flight, *flight]
 	readers    freelist.List[Reader, *Reader]
 	fetches    freelist.List[fetch, *fetch]
-	fields     []l7.Field // memory for the fields of one message, see keep
+	fields     []l7.Field // scratch space for the header fields of one message, see keep
 	Counts     cacheCounts
 	sender     invalidationSender
 	fromOwners map[*fetch]struct{} // fetches that have an exchange with another node
 }
 
-// keep makes the memory of fields usable for others. It clears them, because their strings would
-// keep other memory alive.
+// keep saves fields as the thread's scratch space. It clears them first, because their strings would keep other memory
+// alive.
 func (t *thread) keep(fields []l7.Field) {
 	clear(fields)
 	t.fields = fields[:0]

@@ -8,12 +8,12 @@ import (
 // The rest of a response that has begun may not be storable: the memory is full, or the backend marks a
 // slice as private. The request then gets it directly from a fetch, at the speed of its client.
 
-// directBody is the part of a body that a request gets without the store.
+// directBody is the part of a body that goes straight from a fetch to the request, bypassing the store.
 type directBody struct {
 	on     bool
-	from   int64  // offset at which it begins
+	from   int64  // body offset at which the direct part begins
 	buffer []byte // received and not sent; the fetch pauses above HighWater
-	ended  bool   // buffer has the last byte
+	ended  bool   // buffer holds the last byte
 	tried  bool   // the request has started a fetch for it
 }
 
@@ -34,8 +34,8 @@ func (w *bodyWindow) trim(p []byte, end bool) ([]byte, bool) {
 	return p, end
 }
 
-// fetchDirectly starts a fetch for the rest of the body, or of the current range. It reports false if
-// nothing can prove that its bytes continue those of the client.
+// fetchDirectly starts a fetch for the rest of the body, or of the current range. It reports false if there is no way
+// to prove that the new bytes would continue what the client has already received.
 func (r *Reader) fetchDirectly() bool {
 	b := &r.Body
 	if b.direct.tried || !r.combinable() && !b.canCompare() {
@@ -85,8 +85,8 @@ func (f *fetch) takeDirect(res *l7.Response) {
 	f.endDirect()
 }
 
-// stopStoring ends a body for which the store has no memory. The request that caused the fetch gets the
-// rest directly. Other requests fetch theirs (resume.go).
+// stopStoring stops writing the body to a store that has run out of memory. The request that caused the fetch gets the
+// rest directly. Other requests fetch the rest for themselves (resume.go).
 func (f *fetch) stopStoring() {
 	r, stored := f.requester(), f.size-int64(len(f.pending))
 	if r == nil || !r.Body.active || r.Body.lost || !r.readsOwnFetch() || r.Body.held.done || r.Body.held.at < stored || r.Body.sent.compares {

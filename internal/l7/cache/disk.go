@@ -19,10 +19,10 @@ import (
 // Disk is a preallocated file that extends the memory of the HTTP cache.
 type Disk struct {
 	File    *os.File
-	Timeout time.Duration // after which a read counts as a miss
+	Timeout time.Duration // a read that takes longer counts as a miss
 }
 
-// Empty removes the responses on the disk. No worker uses it yet.
+// Empty removes the responses on the disk. Call it before any worker uses the disk.
 func (d Disk) Empty() error {
 	if _, err := d.File.WriteAt(make([]byte, cachedisk.Unit), 0); err != nil {
 		return fmt.Errorf("empty a disk of the cache: %w", err)
@@ -33,8 +33,8 @@ func (d Disk) Empty() error {
 // openDiskWait bounds how long the supervisor waits for a file system.
 const openDiskWait = 10 * time.Second
 
-// OpenDisks opens and preallocates the disks of a configuration. The errors are by file: the
-// cache works without these disks.
+// OpenDisks opens and preallocates the configured disks. failed maps each file that could not be opened to its error.
+// The cache works without those disks.
 func OpenDisks(c *config.Config) (disks []Disk, failed map[string]error) {
 	failed = map[string]error{}
 	for _, d := range c.Cache.Disk {
@@ -94,8 +94,8 @@ func (m *sharedMemory) reportDisk(name string) func(error) {
 	}
 }
 
-// maxRestores bounds how many copies on disks a request waits for: the record of the variants, the
-// response, and one more if the memory is short.
+// maxRestores limits how many disk reads a request waits for: one for the list of variants, one for the response, and
+// one more in case memory is short.
 const maxRestores = 3
 
 // restore starts to read the response from a disk. It reports false if no disk has it.
@@ -109,7 +109,7 @@ func (r *Reader) restore(now time.Time) bool {
 	return true
 }
 
-// restore starts to read a key from a disk, so that its flight reports the end.
+// restore starts to read a key from a disk. Waiting requests learn through the key's flight when the read has ended.
 func (t *thread) restore(s *cachestore.Store, key []byte, now time.Time) bool {
 	if !s.OnDisk(key) {
 		return false

@@ -35,8 +35,8 @@ func (ca *Cache) Explain(ctx context.Context, q api.CacheQuery) (api.CacheExplan
 	}
 }
 
-// inquiry is the result of the event loop. Its keys are those under which requests for the
-// URL find responses, and the key of the request itself.
+// inquiry is what the event loop finds out for Explain. keys lists all keys under which responses for the URL may be
+// stored, and own is the key of the request being explained.
 type inquiry struct {
 	out  api.CacheExplanation
 	err  error
@@ -170,7 +170,7 @@ func (i *inquiry) pass(reason httpcache.Reason, text string) {
 	i.out.Reason = reason.String()
 }
 
-// list adds the stored responses, off the loop, because long bodies have many slices.
+// list adds the stored responses to the inquiry. It runs outside the event loop, because long bodies have many slices.
 func (m *sharedMemory) list(i *inquiry) {
 	store, done := m.borrow()
 	if store == nil {

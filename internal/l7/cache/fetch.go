@@ -14,14 +14,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// fetch is a request of the cache to a backend, and the downstream of its exchange. The
-// response goes to the store, from which all requests read it, the one that caused the
-// fetch included. So no slow client holds it up. A response that may not be stored goes
-// directly to the request that caused the fetch.
+// fetch is a request that the cache sends to a backend. It acts as the downstream side of its own exchange. The
+// response is written to the store, and all requests read it from there, including the one that caused the fetch, so a
+// slow client cannot hold it up. A response that may not be stored goes directly to the request that caused the fetch.
 type fetch struct {
 	engine.Discard
 
-	serial uint64 `recycle:"keep"` // number of the fetches that used this memory before
+	serial uint64 `recycle:"keep"` // how often this struct has been reused
 	thread *thread
 	x      *engine.Exchange // nil before it begins and after it ended
 	cache  *RouteCache
@@ -30,57 +29,63 @@ type fetch struct {
 	mirror *engine.MirrorCopy
 	parent engine.Parent // the request that caused the fetch
 
-	request       l7.Request
-	text          []byte     // memory that the strings of request and stored point into
-	parsed        []byte     // text, if the parser of HTTP/1 has checked the fields in it
-	requestFields []l7.Field // of the request, before the filters after the cache edit them
+	request l7.Request
+	text    []byte // memory that the strings of request and stored point into
+	// parsed equals text if the HTTP/1 parser has already validated the fields in it.
+	parsed []byte
+	// requestFields are the request headers before the filters after the cache edit them.
+	requestFields []l7.Field
 	query         httpcache.Request
 	since         time.Time
 
-	key        []byte // of claim; see key.go
+	key        []byte // the claimed cache key; see key.go
 	urlEnd     int
 	baseEnd    int
 	vary       varyRecord
 	claim      *cachestore.Fill // permits only this fetch to store a response for key; nil after the response's head
-	fill       *cachestore.Fill // that gets the body; nil if the response is not stored
+	fill       *cachestore.Fill // receives the body; nil if the response is not stored
 	flight     *flight
 	client     readerRef // the request that caused the fetch
 	responded  bool      // the head of the response, or an error, has arrived
 	background bool      // no request waits
 	refreshes  bool      // it revalidates the stored object
 	owner      ownerFetch
-	opens      bool                // it fetches only the slice in which a requested range begins, see slice.go
-	part       httpcache.ByteRange // of a stored response, which is fetched; empty: the whole is
-	total      int64               // length of that response
-	object     httpcache.Object
-	stored     []l7.Field // of the object
+	opens      bool // it fetches only the slice in which a requested range begins, see slice.go
+	// part is the byte range to fetch for a stored response. It is empty if the whole response is fetched.
+	part   httpcache.ByteRange
+	total  int64 // full length of the response that part belongs to
+	object httpcache.Object
+	stored []l7.Field // the header fields stored with object
 
-	version  uint64 // of the object that fill stores
+	// version identifies the object that fill stores.
+	version  uint64
 	replaces uint64 // version of the stored response whose slice is fetched
-	backend  uint64 // that sends the response, or has sent its other parts; as in fetchRecord
+	// backend is the address hash of the backend that sends the response, or that sent its other parts.
+	backend uint64
 
 	waitsForStore bool // the backend is paused, and timer is set
 
-	direct bool       // the request gets the rest of its body without the store, see direct.go
-	window bodyWindow // of a body that is not stored
+	direct bool // the request gets the rest of its body without the store, see direct.go
+	// window selects the bytes that the request gets from a body that is not stored.
+	window bodyWindow
 
-	// A fetch without its request, see shares.go.
-	network  networkIndex  // of the client that caused it
-	counted  *clientCounts // nil if the fetch is in no share
+	// These fields account for a fetch that outlives its request, see shares.go.
+	network  networkIndex  // network of the client that caused the fetch
+	counted  *clientCounts // nil if the fetch counts against no client's share
 	forAll   bool          // it replaces a failed fetch, so requests on other threads may wait for its head
 	reviewer loop.Timer
 	readAt   time.Duration // loop time at which it last had a reader
 	reviews  bool          // RunLater reviews the fetch
 
-	pending   []byte // of the body, for which the store has no room now
+	pending   []byte // body bytes for which the store has no room yet
 	timer     loop.Timer
-	fullSince time.Duration // loop time since which pending waits
-	size      int64         // of the body so far
+	fullSince time.Duration // loop time since which pending has been waiting
+	size      int64         // body bytes received so far
 	openEnded bool          // the length of the body is unknown
 	bodyEnded bool          // the body is complete
 	begins    bool          // RunLater begins the exchange
 	cancelled bool          // RunLater ends the exchange
-	scheduled bool          `recycle:"keep"` // in the loop's list; outlives the fetch
+	scheduled bool          `recycle:"keep"` // queued on the loop; survives Reset
 }
 
 // Reset clears the fetch in place, as Reader.Reset does.
@@ -96,16 +101,15 @@ func (f *fetch) Reset() {
 }
 
 const (
-	// uncacheableFor is how long the requests for a key pass after a response that may not
-	// be stored.
+	// uncacheableFor is how long requests for a key bypass the cache after a response that may not be stored.
 	uncacheableFor = 2 * time.Minute
-	// brokenFor is the same time after a 5xx response, or if the store had no free memory.
+	// brokenFor replaces uncacheableFor after a 5xx response, or if the store had no free memory.
 	brokenFor = time.Second
 	// retryStaleAfter is how long a stale response is served without another refresh after
 	// one that failed.
 	retryStaleAfter = 2 * time.Second
-	// storeWait is how long a body waits for memory in the store, and sharedStoreWait the same for a
-	// body with several readers, which would need a fetch each.
+	// storeWait is how long a body waits for memory in the store. sharedStoreWait applies instead if the body has
+	// several readers, because each of them would otherwise need its own fetch.
 	storeWait       = 250 * time.Millisecond
 	sharedStoreWait = 5 * time.Second
 	storeTick       = 5 * time.Millisecond
@@ -151,7 +155,7 @@ func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
 	return f
 }
 
-// newFetch returns a fetch with the place and the fields of the request.
+// newFetch returns a fetch with the route, pool and header fields of the request.
 func (r *Reader) newFetch() *fetch {
 	x, t := r.x, r.thread
 	f := t.fetches.Get()
@@ -384,8 +388,9 @@ func (f *fetch) Room() int {
 	return loop.MaxIO
 }
 
-// Buffered pauses the backend. For a relayed response it follows the exchange of the client, and not
-// the buffer of its connection: only that exchange resumes the fetch.
+// Buffered returns more than engine.HighWater to pause the backend. For a relayed response, it reports whether the
+// client's exchange is paused rather than how full the client's connection is, because only that exchange resumes the
+// fetch.
 func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
 	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:

@@ -12,29 +12,29 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// flight has the requests of one thread that wait for the fetch of a key, or read the
-// body while it arrives. One fetch serves all of them, as in a singleflight.Group. It may run
-// on this thread, on another one, or in another process.
+// flight groups the requests of one thread that wait for a key to be fetched, or read its body while it arrives. One
+// fetch serves all of them, as in a singleflight.Group. That fetch may run on this thread, on another thread, or in
+// another process.
 type flight struct {
 	thread  *thread
 	store   *cachestore.Store
 	key     string // points into text
 	text    []byte
-	Fetch   *fetch // on this thread; nil if it runs elsewhere
-	fetches int    // that refer to the flight
+	Fetch   *fetch // nil if the fetch runs on another thread
+	fetches int    // number of fetches that refer to the flight
 	Readers []*Reader
 	current []*Reader // copy of readers while they are called
 
-	follower  *cachestore.Follower // of a fetch on another thread
+	follower  *cachestore.Follower // subscription to a fetch on another thread
 	posted    atomic.Bool          // a call of reported is queued on this thread's loop
 	advanced  bool                 // the follower reported progress, so the fetch may have ended
-	timer     loop.Timer           // looks at the fetch of another process
-	renewal   loop.Timer           // of the leases of the readers, see signalFetch
+	timer     loop.Timer           // polls a fetch in another process
+	renewal   loop.Timer           // renews the readers' leases, see signalFetch
 	recheck   loop.Timer           // see cacheRecheck
-	seen      cachestore.Progress  // at the last look
+	seen      cachestore.Progress  // progress at the last poll
 	scheduled bool
-	running   bool // RunLater is
-	removed   bool // from the Flights of its thread
+	running   bool // RunLater is executing
+	removed   bool // no longer in thread.Flights
 	followed  bool // late calls of reported may arrive, so the flight is not reused
 }
 
@@ -42,12 +42,12 @@ func (w *flight) Reset() {
 	*w = flight{text: w.text[:0], Readers: w.Readers[:0], current: w.current[:0]}
 }
 
-// cachePoll is how often a thread looks at the fetch of another process.
+// cachePoll is how often a thread polls a fetch that runs in another process.
 const cachePoll = 2 * time.Millisecond
 
-// cacheRecheck is how often readers are called without progress. A key can have several fetches: one
-// that is invalidated or not stored continues while the next one runs. A flight observes only one of
-// them, which may not be the one that a reader needs.
+// cacheRecheck is how often readers are woken even if no progress was reported. A key can have several fetches at once,
+// because an invalidated or unstored fetch continues while the next one runs. A flight observes only one of them, which
+// may not be the one that a reader needs.
 const cacheRecheck = 100 * time.Millisecond
 
 // flightOf finds the flight of a key, or makes one.
@@ -72,7 +72,7 @@ func (r *Reader) wait() bool {
 	return true
 }
 
-// waitFor makes the request look its response up again after each progress of a key.
+// waitFor makes the request repeat its lookup whenever the fetch of key makes progress.
 func (r *Reader) waitFor(key []byte) {
 	x := r.x
 	r.join(key)
@@ -81,7 +81,7 @@ func (r *Reader) waitFor(key []byte) {
 	}
 }
 
-// join makes the flight of a key call the reader after each progress.
+// join adds the reader to the flight of key, which wakes it whenever the fetch makes progress.
 func (r *Reader) join(key []byte) {
 	w := r.thread.flightOf(r.cache.Store, key)
 	if (w.Fetch == nil || w.Fetch != r.ownFetch()) && !w.recheck.Armed() {
@@ -128,8 +128,8 @@ func (w *flight) reported() {
 	w.progress()
 }
 
-// Expired looks at the fetch of another process. Up to thousands of readers wait for it, so it calls
-// them only after progress.
+// Expired handles the flight's timers. When it polls a fetch in another process, it wakes the readers only if there was
+// progress, because thousands of them may be waiting.
 func (w *flight) Expired(timer *loop.Timer) {
 	switch timer {
 	case &w.renewal:
@@ -182,7 +182,7 @@ func (w *flight) RunLater() {
 	}
 }
 
-// leave ends the calls to a reader.
+// leave removes a reader from the flight.
 func (w *flight) leave(r *Reader) {
 	r.flight = nil
 	if !r.Body.active {

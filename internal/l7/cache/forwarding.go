@@ -13,10 +13,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Backends build links and redirects from forwarding fields such as X-Forwarded-Port and
-// X-Forwarded-Prefix, and do not list them in Vary. A trusted proxy forwards those that it does not
-// set itself, so any client can choose their values. Therefore they are in the key. The exception is
-// the address of the client, with which no two clients would share a response.
+// Backends build links and redirects from forwarding fields such as X-Forwarded-Port and X-Forwarded-Prefix, and do not
+// list them in Vary. A trusted proxy passes on the fields that it does not set itself, so any client can choose their
+// values. They must therefore be part of the cache key. The client's address is left out, because otherwise no two
+// clients would share a response.
 
 // appendForwarding appends the digest of the forwarding fields that the backend gets. It appends
 // nothing if the client has sent none that selects the response.
@@ -30,7 +30,7 @@ func (r *Reader) appendForwarding(key []byte) []byte {
 	r.compose()
 	end := len(key)
 	for _, f := range r.request.Header {
-		if httpfield.EqualFold(f.Name, "forwarded") && r.x.View.Config.ProxyHeaders.Forwarded { // the last element is that of this proxy
+		if httpfield.EqualFold(f.Name, "forwarded") && r.x.View.Config.ProxyHeaders.Forwarded { // this proxy added the last element
 			f.Value = f.Value[:max(strings.LastIndexByte(f.Value, ','), 0)]
 		}
 		key = r.appendSelecting(key, f)
@@ -42,8 +42,8 @@ func (r *Reader) appendForwarding(key []byte) []byte {
 	return hex.AppendEncode(append(key[:end], "\x00forwarded="...), sum[:])
 }
 
-// appendPort appends the port of proxy_headers, unless it is that of the client's URL. A client can send any Host to any
-// port of a listener.
+// appendPort appends the port that proxy_headers reports to the backend, unless it equals the port in the client's URL.
+// The two can differ, because a client can send any Host to any port of a listener.
 func (r *Reader) appendPort(key []byte) []byte {
 	s := &r.x.Session
 	port := httpmsg.ClientPort(s)

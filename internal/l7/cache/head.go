@@ -24,8 +24,8 @@ const (
 
 // fetchRecord describes the last fetch of a stored response.
 type fetchRecord struct {
-	retry    int64  // Unix time in milliseconds until which no refresh follows a failed one
-	received int64  // Unix time in nanoseconds at which the head or a 304 arrived; 0: the refresh failed
+	retry    int64  // after a failed refresh, Unix time in milliseconds before which none is retried
+	received int64  // Unix time in nanoseconds at which the head or a 304 arrived; 0 if the refresh failed
 	backend  uint64 // hash of the address of the backend that sent it
 }
 

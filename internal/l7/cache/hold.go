@@ -23,8 +23,8 @@ import (
 // Beyond it, that reader gets the slices that are still stored, and fetches the rest for itself.
 
 const (
-	// maxPreload and maxDiskPreload are how many slices a request loads before its head: from the
-	// backend, and from a disk.
+	// maxPreload and maxDiskPreload limit how many slices a request loads from the backend and from a disk,
+	// respectively, before it sends the response head.
 	maxPreload     = 8
 	maxDiskPreload = 64
 
@@ -32,27 +32,27 @@ const (
 	renewEvery = cachestore.LeaseTime / 8
 )
 
-// heldBody has the pinned pieces of a body, in the order in which the client gets them.
+// heldBody holds the pinned pieces of a body, in the order in which the client gets them.
 type heldBody struct {
 	pieces []heldPiece
 	first  int // earlier pieces are released
 
-	at, end int64 // of the range that is being pinned
-	ranges  int   // ranges of the response that were begun
+	at, end int64 // next offset and end of the range being pinned
+	ranges  int   // how many ranges of the response have been begun
 	done    bool  // no further piece is pinned
 	gaps    bool  // some pieces are not pinned
 
 	counts  *pinCounts // nil if nothing was charged
 	network networkIndex
-	head    int   // segment of the object
-	charged int32 // segments
-	adds    bool  // one of them was not pinned before
+	head    int   // segment that holds the object's head
+	charged int32 // number of segments charged to the client
+	adds    bool  // a charged segment was not pinned before
 }
 
 type heldPiece struct {
 	start, end int64
 	part       cachestore.Slice
-	charged    bool // it is the last one of several pieces in a segment
+	charged    bool // set only on the last of consecutive pieces in one segment
 }
 
 // secure begins the response when its bytes are pinned. It returns false if the request passes.
@@ -99,8 +99,9 @@ func (r *Reader) hold() (missing bool) {
 	return false
 }
 
-// pinsEnough reports whether a request that is behind another reader pins no further piece for now: its
-// client has its share of the memory, or a validator lets it resume a body that has outgrown the limit.
+// pinsEnough reports whether a request that lags behind another reader should stop pinning pieces for now. It should if
+// its client has used up its share of the memory, or if the pinned bytes exceed the limit and a validator would let the
+// request fetch the rest later.
 func (r *Reader) pinsEnough() bool {
 	b := &r.Body
 	pinned := b.held.at - b.offset
@@ -134,7 +135,7 @@ func (r *Reader) holdMore() {
 	if b := &r.Body; !b.lost && r.hold() {
 		b.held.done, b.held.gaps = true, true
 		if r.readsOwnFetch() {
-			r.leaveFetch() // the request pauses it no more, so it must end with its other readers
+			r.leaveFetch() // the request no longer pauses the fetch, so the fetch must end with its other readers
 		}
 	}
 }
@@ -246,9 +247,9 @@ func (r *Reader) resumable() bool {
 	return r.Body.length >= 0 && r.combinable() && httpfield.EqualFold(l7.Header(r.fields).Get("accept-ranges"), "bytes")
 }
 
-// signalFetch renews the leases by which the request keeps the fetch of its body running, or pauses it.
-// It pauses a fetch that is ahead of all readers, if the pinned bytes would have no bound otherwise: the
-// body has outgrown the limit, or the client has its share of the memory.
+// signalFetch renews the leases with which the request keeps the fetch of its body running, or pauses that fetch. A
+// fetch that is ahead of all readers is paused if the pinned bytes would otherwise grow without bound: when the body
+// has outgrown the limit, or the client has used up its share of the memory.
 func (r *Reader) signalFetch() {
 	b, l := &r.Body, r.thread.Loop
 	if !b.active || b.lost || b.held.done || b.Object.State() != cachestore.Filling {

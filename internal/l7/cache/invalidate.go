@@ -16,10 +16,10 @@ import (
 // invalidationState is what a request knows about invalidations.
 type invalidationState struct {
 	done      bool   // the request has invalidated its own URL
-	announced uint64 // the number that other nodes have to confirm for it; 0: none
+	announced uint64 // sequence number that other nodes must confirm, or 0
 
 	seen  uint64 // Store.InvalidatedAt when the request last began to wait for a fetch
-	looks int    // how many different values of it the request has seen
+	looks int    // how many different values seen has had
 }
 
 // Observe removes the stored responses that the response to the request makes unusable.
@@ -68,7 +68,7 @@ func (r *Reader) invalidateOwnURLs() {
 	}
 }
 
-// invalidateRouted invalidates the URL that a backend gets if the client requests a target, by whichever route.
+// invalidateRouted routes target as if the client had requested it, and invalidates the URL that the backend would get.
 func (r *Reader) invalidateRouted(target string) {
 	req := r.x.Session.Request
 	q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: r.x.Session.Scheme(), Host: req.HostOrLocal(), Target: target}
@@ -128,8 +128,8 @@ func (r *Reader) awaitsInvalidation() bool {
 // MaxInvalidatedWaits is how many fetches of other requests are invalidated before a request stops waiting.
 const MaxInvalidatedWaits = 2
 
-// waitsInVain reports whether invalidations keep removing the responses that the request waits for.
-// Each fetch then serves only the request that caused it, so the others would take turns.
+// waitsInVain reports whether invalidations keep removing the responses that the request waits for. Each fetch then
+// serves only the request that caused it, so waiting requests would be served one at a time.
 func (r *Reader) waitsInVain() bool {
 	s := &r.invalidation
 	if at := r.cache.Store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {

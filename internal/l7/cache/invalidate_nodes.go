@@ -23,9 +23,9 @@ import (
 const (
 	methodInvalidate = "INVALIDATE"
 
-	// MaxNames is how many names one message has: 4 KiB in base64.
+	// MaxNames is the most names that one message carries. They take 4 KiB in base64.
 	MaxNames = 384
-	// allNames replaces the names for a node that has missed more than the outbox has.
+	// allNames invalidates everything. It is sent to a node that has missed more names than the outbox holds.
 	allNames = "*"
 
 	// After a failed message, a thread pauses before the next one. No response waits for a node that is down.
@@ -39,13 +39,16 @@ type invalidationSender struct {
 	thread    *thread
 	store     *cachestore.Store
 	scheduled bool
-	busyUntil map[string]time.Duration // by node: the loop time before which it gets no further message
-	waiters   []invalidationWaiter     // the oldest first
-	timer     loop.Timer               // while there are waiters: ends pauses, and the wait of the oldest
-	overdue   uint64                   // Store.Announced at the last sweep
+	// busyUntil maps a node's name to the loop time before which it gets no further message.
+	busyUntil map[string]time.Duration
+	waiters   []invalidationWaiter // the oldest first
+	// timer runs while there are waiters. It ends retry pauses and times out the oldest waiter.
+	timer   loop.Timer
+	overdue uint64 // Store.Announced at the last sweep
 }
 
-// invalidationWaiter is a response that waits until the nodes have confirmed a number.
+// invalidationWaiter is a response that is held back until the other nodes have confirmed an invalidation's sequence
+// number.
 type invalidationWaiter struct {
 	number  uint64
 	until   time.Duration
@@ -117,7 +120,7 @@ func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	if len(names) == 0 && !lost {
-		return // another thread has just got their confirmation, so none would end a failure of this message
+		return // another thread has just received the confirmation; if this message failed, no later one would clear the failure
 	}
 	text := allNames
 	if !lost {
@@ -145,8 +148,8 @@ func (s *invalidationSender) send(n *peers.Node) {
 	})
 }
 
-// resendInvalidations lets the nodes catch up that lack a name since the previous sweep. Newer names are
-// left to the thread that has announced them.
+// resendInvalidations resends names that were announced before the previous sweep and that some node has still not
+// confirmed. Newer names are left to the thread that announced them.
 func (t *thread) resendInvalidations() {
 	c := t.cache.owners()
 	if c == nil {

@@ -21,18 +21,18 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A key has these parts, separated by zero bytes:
+// A cache key consists of these parts, separated by zero bytes:
+//   - the URL as the backend gets it: scheme, host without the default port, path and query
+//   - the pool, and a digest of the key settings, the filters after the cache and the filters that edit requests
+//   - the filters that the request has skipped, see selectsResponse
+//   - X-Forwarded-Host and -Port if they differ from the URL, and a digest of other forwarding fields, see
+//     forwarding.go
+//   - the header fields and cookies that the settings add
+//   - if responses for the URL vary, a hash of the request fields that Vary lists
+//   - for identified users, a marker, see Reader.find
 //
-//	the URL as the backend gets it: scheme, host without the default port, path, query
-//	the pool, and the digest of the key's settings, the filters after the cache and those that edit requests
-//	the filters that the request has skipped, see selectsResponse
-//	X-Forwarded-Host and -Port if they differ from the URL, and a digest of other forwarding fields, see forwarding.go
-//	the fields and cookies that the settings add
-//	if responses of the URL vary: a hash of the request's fields by which they do
-//	of identified users: a mark, see Reader.find
-//
-// A response that varies is stored under the key with the hash. Under the key without it
-// is a varyRecord, which lists the names of the fields.
+// A response with Vary is stored under the key that includes the hash. The key without the hash holds a varyRecord,
+// which lists the field names.
 
 // makeKey builds the part of the key that does not depend on Vary.
 func (r *Reader) makeKey() {
@@ -68,8 +68,8 @@ func (r *Reader) makeKey() {
 	r.urlEnd = len(r.key)
 }
 
-// appendKeyName begins the part of a key for a field. The punctuation of the name stays, because only
-// some backends read X_Tenant as X-Tenant.
+// appendKeyName appends the name of a header field to a key, in lower case. It keeps the punctuation, because only some
+// backends read X_Tenant as X-Tenant.
 func appendKeyName(dst []byte, name string) []byte {
 	dst = append(dst, 0)
 	for i := range len(name) {
@@ -78,8 +78,8 @@ func appendKeyName(dst []byte, name string) []byte {
 	return append(dst, ':')
 }
 
-// forwardedHost returns the X-Forwarded-Host that the backend gets, if that is not its Host: a trusted
-// proxy in front has set it, or a filter has changed the host.
+// forwardedHost returns the X-Forwarded-Host that the backend gets, or "" if it equals the Host field. They differ if a
+// trusted proxy in front has set it, or a filter has changed the host.
 func (r *Reader) forwardedHost() string {
 	if r.x.Session.Trusted() && r.request.Header.Has("x-forwarded-host") {
 		r.compose()
@@ -93,13 +93,13 @@ func (r *Reader) forwardedHost() string {
 	return ""
 }
 
-// isComposedField reports whether the backend may get another value of a field than the client sent.
+// isComposedField reports whether the proxy may replace the value that the client sent for a field.
 func isComposedField(name string) bool {
 	return httpfield.IsForwarded(name) || httpfield.IsFromProxy(name) || name == "via"
 }
 
-// appendCookie appends all values of a cookie. If a request has several, backends differ in
-// which one they use. If they may even differ in the values that they find, it appends the whole field.
+// appendCookie appends all values of the named cookie, because backends differ in which one they use if a request sends
+// several. If backends might even parse different values out of the Cookie field, it appends the whole field.
 func appendCookie(dst []byte, fields []l7.Field, name string) []byte {
 	from := len(dst)
 	for c := range httpfield.Cookies(fields) {
@@ -122,8 +122,9 @@ func appendCookieFields(dst []byte, fields []l7.Field) []byte {
 	return dst
 }
 
-// isAmbiguousCookie reports whether a pair may set or hide the cookie with a name for some backends only.
-// Parsers differ in the case, spaces and escapes of names, in separators, and in quotes around a semicolon.
+// isAmbiguousCookie reports whether a name=value pair might set or hide the named cookie in some backends but not in
+// others. Cookie parsers differ in how they treat case, spaces and escapes in names, separators, and quotes around a
+// semicolon. For example, "a=1, lang=de" is ambiguous for the cookie "lang".
 func isAmbiguousCookie(pair, name string) bool {
 	k, value, _ := strings.Cut(pair, "=")
 	if k != name && resemblesCookieName(k, name) || strings.Count(pair, `"`)%2 != 0 || strings.HasSuffix(value, `\"`) {
@@ -142,7 +143,7 @@ func isAmbiguousCookie(pair, name string) bool {
 }
 
 func resemblesCookieName(text, name string) bool {
-	text, _, _ = strings.Cut(urlquery.Decode(text), "[") // an array, for PHP
+	text, _, _ = strings.Cut(urlquery.Decode(text), "[") // PHP reads name[...] as an array
 	return httpfield.SameName(strings.Trim(text, " \t"), name)
 }
 
@@ -185,8 +186,8 @@ func (r *Reader) target() string {
 	return r.request.Target
 }
 
-// removeIgnored removes the parameters that are not in the key from the composed request. A request
-// that passes is composed again, and keeps them.
+// removeIgnored removes the query parameters that the key ignores from the backend request. A request that bypasses the
+// cache is composed again, so it keeps them.
 func (r *Reader) removeIgnored() {
 	without := r.cache.settings.WithoutQuery
 	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
@@ -197,8 +198,8 @@ func (r *Reader) removeIgnored() {
 	r.request.Target = unsafe.String(unsafe.SliceData(r.queryText[from:]), len(r.queryText)-from)
 }
 
-// appendWithout appends a target without some parameters of its query. A parameter with a
-// semicolon stays: for some backends another parameter begins there.
+// appendWithout appends target, leaving out the query parameters that match without. A parameter that contains a
+// semicolon is kept, because some backends treat the semicolon as the start of another parameter.
 func appendWithout(dst []byte, target string, without []string) []byte {
 	path, query, found := strings.Cut(target, "?")
 	if len(without) == 0 || !found {
@@ -222,8 +223,8 @@ func fitsName(name, pattern string) bool {
 	return name == pattern || wildcard && strings.HasPrefix(name, prefix)
 }
 
-// shapeOf is the digest of the settings of the key, and of filters by their settings and the files that
-// these name. Stored responses stay valid while it stays the same.
+// shapeOf returns a digest of the key settings, the given filters' settings and the files that those filters refer to.
+// Stored responses stay valid as long as the digest is unchanged.
 func shapeOf(s *stock.CacheSettings, specs []config.FilterSpec, files *certs.Files) string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%d %q %q %q\n", rulesVersion, s.WithoutQuery, s.Headers, s.Cookies)
@@ -236,16 +237,16 @@ func shapeOf(s *stock.CacheSettings, specs []config.FilterSpec, files *certs.Fil
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 
-// userMark ends the key under which identified users wait for each other.
+// userMark is the key suffix under which identified users wait for each other's fetches.
 const userMark = "\x00user"
 
 // find looks the request up. It returns a pinned object with the states Filling and Whole.
 //
-// The backend may refuse to share the response to an identified user although the same
-// response to others is shared. Then the refusal must not concern the others, and they must
-// not wait for it. So identified users read what all read, but have a key of their own for
-// fetches and refusals. The same holds for personal requests if the policy has a lifetime, which
-// applies only to the others.
+// A backend may forbid sharing a response to an identified user, although it allows sharing the same response to
+// anonymous users. That refusal must not affect the anonymous users, and they must not wait for that fetch. So
+// identified users read the same stored responses as everyone else, but use a separate key for fetches and refusals.
+// Personal requests are treated likewise if the policy sets a lifetime, because that lifetime applies only to anonymous
+// requests.
 func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
 	o, state := r.look(now)
@@ -262,14 +263,14 @@ func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	return o, state
 }
 
-// adoptKey sets the key to that of the object that the request reads. A fetch may store its response
-// under another key than the request has looked up, see fetch.place.
+// adoptKey sets r.key to the key of the object that the request reads. A fetch may store its response under a different
+// key from the one that the request looked up, see fetch.place.
 func (r *Reader) adoptKey(o cachestore.Object) {
 	r.key = append(r.key[:0], o.Key()...)
 	r.baseEnd = len(r.key)
 }
 
-// look looks r.key up.
+// look looks up r.key in the store.
 func (r *Reader) look(now time.Time) (cachestore.Object, cachestore.State) {
 	if r.explains {
 		return r.cache.Store.Peek(r.key, now)

@@ -4,28 +4,28 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 )
 
-// A request and the fetch that it caused refer to each other, and both are recycled. Only link and
-// unlink change these references, and each has the serial number of its object (engine/recycle.go).
+// A request and the fetch that it caused refer to each other, and both are recycled. Only link and unlink change these
+// references. Each reference records the serial number of its target, to detect reuse (engine/recycle.go).
 
-// fetchRef refers to a fetch while that has this serial number.
+// fetchRef is a reference to a fetch. It is valid while the fetch still has this serial number.
 type fetchRef struct {
 	to     *fetch
 	serial uint64
 }
 
-// readerRef refers to a request while its reader has this serial number.
+// readerRef is a reference to a request. It is valid while the Reader still has this serial number.
 type readerRef struct {
 	to     *Reader
 	serial uint64
 }
 
-// link makes r the request that caused the fetch. It leaves its earlier fetch.
+// link records r as the request that caused the fetch, and detaches r from any earlier fetch.
 func (f *fetch) link(r *Reader) {
 	r.leaveFetch()
 	f.client, r.fetch = readerRef{r, r.serial}, fetchRef{f, f.serial}
 }
 
-// unlink separates the fetch from its request, and returns that, or nil if it has none.
+// unlink detaches the fetch from its request. It returns the request, or nil if there was none.
 func (f *fetch) unlink() *Reader {
 	r := f.requester()
 	f.client = readerRef{}
@@ -59,8 +59,8 @@ func (r *Reader) ownFetch() *fetch {
 	return nil
 }
 
-// awaitsOwnFetch reports whether the fetch of the request has no response yet. The progress of
-// other fetches does not concern such a request.
+// awaitsOwnFetch reports whether the fetch that this request caused is still waiting for its response. Such a request
+// ignores the progress of other fetches.
 func (r *Reader) awaitsOwnFetch() bool {
 	f := r.ownFetch()
 	return f != nil && !f.responded
@@ -82,7 +82,7 @@ func (f *fetch) waiting() *Reader {
 	return nil
 }
 
-// readsOwnFetch reports whether the fetch of the request stores the body that it reads.
+// readsOwnFetch reports whether the body that the request reads is being stored by the request's own fetch.
 func (r *Reader) readsOwnFetch() bool {
 	f := r.ownFetch()
 	return f != nil && f.version == r.Body.Object.Version()

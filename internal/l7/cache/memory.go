@@ -35,7 +35,7 @@ func OwnCacheSize(c *config.Config) int64 {
 	return max(cacheSize(c)/int64(max(1, c.Workers.Processes)), cachestore.MinSize)
 }
 
-// sharedMemory is the store of a proxy.
+// sharedMemory owns a proxy's cache store, and tracks how much of it each client uses.
 type sharedMemory struct {
 	shared  *os.File // from Options
 	disks   []Disk   // from Options
@@ -43,16 +43,16 @@ type sharedMemory struct {
 	log     *slog.Logger
 
 	mu    sync.Mutex
-	Store *cachestore.Store // nil if no route has had a cache
+	Store *cachestore.Store // nil until a route uses the cache
 
 	Pinned    pinCounts    // segments that responses in progress pin
 	Abandoned clientCounts // fetches whose request has ended
 	Refreshes clientCounts // fetches in the background
 
-	borrowed sync.WaitGroup // uses of the store off the loops, which may last longer than these
+	borrowed sync.WaitGroup // users of the store outside the event loops, which they may outlive
 }
 
-// open returns the store. Without a shared memory it creates one of this size.
+// open returns the store. If no shared memory was given, it creates private memory of the given size in bytes.
 func (m *sharedMemory) open(size int64) (*cachestore.Store, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -87,7 +87,7 @@ func (m *sharedMemory) close() {
 	}
 }
 
-// borrow returns the store for use off the loops, until done is called. It returns nil if there is none.
+// borrow returns the store for use outside the event loops, until done is called. It returns nil if there is no store.
 func (m *sharedMemory) borrow() (store *cachestore.Store, done func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -106,8 +106,8 @@ func (m *sharedMemory) Flush() {
 	}
 }
 
-// purge removes stored responses. It may block for some seconds. With durable, it returns when the
-// purge is effective after a restart of the host as well.
+// purge removes stored responses. It may block for some seconds. If durable is set, it returns only once the purge
+// would also survive a restart of the host.
 func (m *sharedMemory) purge(ctx context.Context, p cachestore.Purge, durable bool) error {
 	store, done := m.borrow()
 	if store == nil {

@@ -16,15 +16,14 @@ import (
 //	client ── Reader ◀── fetch ══ TLS ══ Reader ◀── fetch ── backend
 //	          the node that the client uses       the owner
 //
-// owner.go has the side of the requesting node, owner_serve.go that of the owner.
-// An owner requests nothing from other nodes, so no request can circle. If the owner cannot
-// respond soon, the requesting node fetches the response itself.
+// owner.go implements the requesting node, and owner_serve.go the owner. An owner never asks other nodes, so requests
+// cannot loop. If the owner cannot respond soon, the requesting node fetches the response itself.
 
 // keySpace returns the part of a cache's keys that is the same for all URLs.
 func (c *RouteCache) keySpace(p *engine.Pool) string { return p.Name + "\x00" + c.shape }
 
-// rulesVersion rises if a release stores fewer responses than the previous one, or makes other keys.
-// Then it uses no response that a worker, a disk or a node has from the previous release.
+// rulesVersion must be incremented when a release stores fewer kinds of responses than the previous one, or builds keys
+// differently. The new release then ignores all responses that a worker, a disk or another node kept from the old one.
 const rulesVersion = 2
 
 // rulesOf returns the digest of the settings that decide whether a response is stored, and how long.
@@ -33,8 +32,9 @@ func rulesOf(s *stock.CacheSettings) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// nodeRouteKey selects the route for the request of another node. Routes with the same keys can have
-// different rules: with the ttl of a route for images, an owner would store the pages of users.
+// nodeRouteKey selects the route that serves a request from another node. It includes the rules, because routes that
+// share keys can differ in what they store. For example, an owner that applied the ttl of an image route would store
+// users' private pages.
 type nodeRouteKey struct{ Space, rules string }
 
 // routesForNodes returns the caches for requests of other nodes.

@@ -18,37 +18,37 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ownerFetch is the state of a fetch from the owner of the key. After a failure, the fetch
-// continues at the backend.
+// ownerFetch is the state of a fetch that asks the node that owns the key. If the owner fails, the fetch falls back to
+// the backend.
 type ownerFetch struct {
 	node      *peers.Node // nil if the fetch uses the backend
-	silent    bool        // the head of the response has not arrived
-	failed    bool        // the fetch continues at the backend when this exchange has ended
-	done      bool        // no owner is requested again
-	fetchedAt time.Time   // start of the owner's fetch; zero: the response is not from an owner
-	status    string      // Cache-Status of the owner
+	silent    bool        // the response head has not arrived yet
+	failed    bool        // fall back to the backend when this exchange ends
+	done      bool        // do not ask an owner again
+	fetchedAt time.Time   // when the owner's fetch started; zero if no owner sent the response
+	status    string      // the owner's Cache-Status value
 
-	rest     bool  // the backend completes a body of which the owner has sent a part
-	repeats  int64 // bytes of this part that the backend sends again
-	repeated int64 // of these, so far
+	rest     bool  // the backend completes a body that the owner sent only in part
+	repeats  int64 // bytes already stored that the backend sends again
+	repeated int64 // how many of those bytes have arrived
 }
 
 const (
-	// DefaultOwnerWait is how long the owner may take for a connection or a first sign of life: the
-	// response, or a 102 while it fetches the response itself.
+	// DefaultOwnerWait is how long the owner may take to accept a connection or show a first sign of life. That sign is
+	// the response, or a 102 while the owner fetches the response itself.
 	DefaultOwnerWait = 100 * time.Millisecond
-	// workEvery is how often the owner repeats the 102. After maxSilence times OwnerWait
-	// without one, the node gives up the owner.
+	// workEvery is how often the owner repeats the 102. The requesting node gives up on an owner that sends none for
+	// maxSilence times OwnerWait.
 	workEvery  = 250 * time.Millisecond
 	maxSilence = 10
-	// ownerIdle is the longest pause in a body.
+	// ownerIdle is the longest pause allowed in a body from an owner.
 	ownerIdle = 5 * time.Second
 	// maxNodeKey is the size of the longest key in a request to another node.
 	maxNodeKey = 8 << 10
 )
 
-// newOwnerRoute returns the settings of exchanges with owners: no retries, and half of the
-// time, so that the rest is left for the backend.
+// newOwnerRoute returns the route for requests to owners. It allows no retries and only half of each timeout, which
+// leaves the other half for the backend.
 func newOwnerRoute(c *config.Route) *engine.Route {
 	settings := *c
 	settings.Retry = new(config.Retry)
@@ -86,7 +86,7 @@ func (f *fetch) addressOwner(r *engine.Internal) {
 	f.thread.fromOwners[f] = struct{}{}
 }
 
-// ownerWorks is called for each 102 of the owner.
+// ownerWorks is called for each 102 that the owner sends.
 func (f *fetch) ownerWorks() {
 	f.owner.node.Reachability().Connected()
 	if f.owner.silent {
@@ -99,7 +99,7 @@ var (
 	errOwnerChanged = errors.New("the response has another owner now")
 )
 
-// ownerIsLate gives up the owner, and for some time does not use it for other requests.
+// ownerIsLate gives up on the owner, and makes other requests avoid it for a while.
 func (f *fetch) ownerIsLate() {
 	f.owner.silent = false
 	f.leaveAfter(ownerLate)
@@ -107,8 +107,8 @@ func (f *fetch) ownerIsLate() {
 	f.x.ClientGone(errOwnerSilent)
 }
 
-// leaveFormerOwners gives up the nodes that no longer own the response for which a fetch waits.
-// Two nodes that each were the owner in the view of the other may wait for each other.
+// leaveFormerOwners makes waiting fetches abandon nodes that no longer own their response. Otherwise two nodes that
+// each took the other for the owner could wait for each other.
 func (t *thread) leaveFormerOwners() {
 	c := t.cache.peers.Nodes()
 	var waiting []*fetch
@@ -200,7 +200,7 @@ func (f *fetch) leaveOwner() {
 // not send parts, it sends the whole body again, and sendRepeated compares it.
 func (f *fetch) requestRest() {
 	switch {
-	case f.part.Length > 0: // of a slice
+	case f.part.Length > 0: // the fetch is for one slice
 		f.part = httpcache.ByteRange{Offset: f.part.Offset + f.size, Length: f.part.Length - f.size}
 	case f.total > f.size && f.size > 0 && f.object.Combinable(f.stored):
 		f.part = httpcache.ByteRange{Offset: f.size, Length: f.total - f.size}
@@ -218,8 +218,8 @@ func (f *fetch) continues() bool {
 	return f.owner.node != nil && f.fill != nil && !f.bodyEnded && len(f.pending) == 0 && (f.part.Length == 0 || f.size < f.part.Length)
 }
 
-// takeRest checks the backend's response to requestRest. A whole body must fit the head of the owner,
-// because another version may begin with the same bytes.
+// takeRest checks the backend's response to requestRest. If the backend sends the whole body, its head must match the
+// head that the owner sent, because a different version may begin with the same bytes.
 func (f *fetch) takeRest(res *l7.Response) {
 	now := f.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
@@ -269,9 +269,9 @@ type ownerResult uint8
 
 const (
 	ownerServed   ownerResult = iota
-	ownerRejected             // it does not store the response, is no owner in its own view, or sent a purged response
-	ownerFailed               // no connection, or one that ended
-	ownerLate                 // no first sign within OwnerWait
+	ownerRejected             // the owner does not store the response, does not consider itself the owner, or sent a purged response
+	ownerFailed               // the connection failed or broke
+	ownerLate                 // no sign of life within OwnerWait
 	ownerResults
 )
 
@@ -282,13 +282,13 @@ func (f *fetch) countOwner(r ownerResult) { f.thread.Counts.owners[r].Add(1) }
 // NodeQuery is what a node sends with a request to the owner of a response.
 type NodeQuery struct {
 	Key        []byte // without the part that depends on Vary
-	rules      string // of the client's route, see RouteCache
+	rules      string // rules digest of the client's route, see RouteCache
 	identified bool   // the client's user is known, see httpcache.Request
-	reload     bool   // the client's Cache-Control counts
-	owned      bool   // the receiving node is the owner in its own view; not sent
+	reload     bool   // honour the client's Cache-Control
+	owned      bool   // the receiving node considers itself the owner; not sent
 }
 
-// Encode returns the value of NodeField: flags, a colon, the rules, a dot and the key in base64.
+// Encode returns the value of peers.Field: flags, a colon, the rules, a dot and the key in base64.
 func (q NodeQuery) Encode() string {
 	text := make([]byte, 0, 4+len(q.rules)+base64.RawURLEncoding.EncodedLen(len(q.Key)))
 	if q.identified {

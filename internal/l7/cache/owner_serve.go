@@ -37,8 +37,8 @@ func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	r.handle()
 }
 
-// describeToNode adds NodeField to the response for another node: the milliseconds from the start of the
-// fetch to the request, a colon, and the backend as in fetchRecord.
+// describeToNode adds peers.Field to the response for another node. Its value is the milliseconds from the start of the
+// fetch to the request, a colon, and the backend hash as in fetchRecord.
 func (r *Reader) describeToNode() {
 	from, age := len(r.text), r.x.Session.Start.Sub(r.Body.Object.Fetched())
 	r.text = append(strconv.AppendInt(r.text, max((age+time.Millisecond-1).Milliseconds(), 0), 10), ':')
@@ -58,16 +58,16 @@ func (q *NodeQuery) keySpace() string {
 // errNotStored refuses a request of another node.
 var errNotStored = &l7.Error{Status: 503, Reason: lb.NotCached}
 
-// refusesNode reports whether another node must use the backend itself, because this node is
-// not the owner of the response in its own view. It must not wait for a fetch: while nodes
-// disagree about the owner, that fetch may wait for the other node.
+// refusesNode reports whether the requesting node must use the backend itself, because this node does not consider
+// itself the owner and has no stored response. The request must not wait for a fetch here: while nodes disagree about
+// the owner, that fetch may be waiting for the requesting node.
 func (r *Reader) refusesNode(state cachestore.State) bool {
 	q := r.fromNode
 	return q != nil && !q.owned && !isStored(state)
 }
 
-// longestWait returns how long a request waits for a fetch until TimedOut. For another node,
-// it sends a 102 now and after each workEvery, so that the node notices the end of this one.
+// longestWait returns how long a request waits for a fetch before TimedOut is called. If the request comes from another
+// node, it also sends a 102, which is repeated every workEvery so that the other node can tell when this node has died.
 func (r *Reader) longestWait() time.Duration {
 	x := r.x
 	longest := x.Timeout.Request
@@ -81,8 +81,8 @@ func (r *Reader) longestWait() time.Duration {
 	return min(workEvery, longest)
 }
 
-// reportsWork continues the wait of another node. It reports false at the end of
-// timeout.request.
+// reportsWork sends another 102 to the requesting node and keeps waiting. It reports false once timeout.request has
+// elapsed, or if the request is not from a node.
 func (r *Reader) reportsWork() bool {
 	x := r.x
 	if r.fromNode == nil || r.thread.Loop.Now()-x.StartedAt >= x.Timeout.Request {

@@ -12,8 +12,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Response is the Response phase of the filter cache for requests that pass: the cache has no stored response for
-// them, and does not store the new one. It takes a response that waits until other nodes have its invalidations.
+// Response is the cache filter's Response phase for requests that pass, that is, requests that are neither served from
+// the cache nor stored in it. It returns true if it holds the response back until other nodes have confirmed the
+// invalidations that the request caused.
 func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	c.protectDroppedCookies(x.Session.Request, x.Session.Response)
 	r, _ := x.Responder.(*Reader)
@@ -53,8 +54,8 @@ func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 	})
 }
 
-// endRefusal lets the next request fetch and store the response of a key, although an earlier
-// one could not be stored, if this one could be.
+// endRefusal lifts the refusal on a key if res would have been storable. The next request then fetches and stores the
+// response, although an earlier response could not be stored.
 func (r *Reader) endRefusal(res *l7.Response) {
 	if !r.cache.policy.MayStore(res.Header) {
 		return
@@ -67,7 +68,7 @@ func (r *Reader) endRefusal(res *l7.Response) {
 	}
 }
 
-// passStatus has the values of Cache-Status for requests that pass.
+// passStatus maps each reason to the Cache-Status value for requests that pass.
 var passStatus = func() (texts [32]string) {
 	for _, reason := range httpcache.Reasons() {
 		status := httpcache.CacheStatus{Name: cacheName, Forward: httpcache.ForwardBypass, Detail: reason}
@@ -79,8 +80,8 @@ var passStatus = func() (texts [32]string) {
 	return texts
 }()
 
-// cacheKeyEnds returns, for each cache, the end of its keys, which follows the URL. It is ""
-// if the end depends on the request.
+// cacheKeyEnds returns the key suffix that follows the URL, for each cache. A suffix that depends on the request is
+// returned as "".
 func (x *index) cacheKeyEnds() (ends []string) {
 	for r, c := range x.all {
 		for _, s := range r.Splits {
@@ -96,10 +97,9 @@ func (x *index) cacheKeyEnds() (ends []string) {
 	return ends
 }
 
-// Many routes have only responses that may not be stored, each with a URL of its own, such
-// as those of an API. A fetch for each would cost a fifth more than a request that passes.
-// So after LongStreak of them, only one request in sampledMisses causes a fetch. The first
-// response that can be stored ends this.
+// On many routes, such as APIs, no response may be stored and every request has a different URL. Starting a fetch for
+// each would cost a fifth more than letting the request pass. So after LongStreak unstorable responses in a row, only
+// one request in sampledMisses starts a fetch. The first storable response ends this sampling.
 const (
 	LongStreak    = 64
 	sampledMisses = 16
@@ -111,7 +111,7 @@ func (c *RouteCache) expectsNoObject() bool {
 	return c.streak.Load() >= LongStreak && rand.Uint32()%sampledMisses != 0
 }
 
-// observe counts the result of a fetch. None: the response was stored.
+// observe counts the result of a fetch. A reason of None means that the response was stored.
 func (c *RouteCache) observe(reason httpcache.Reason) {
 	n := c.streak.Load()
 	switch {

@@ -66,8 +66,8 @@ func (m *sharedMemory) Existing() (*cachestore.Store, error) {
 	return m.Store, nil
 }
 
-// purgeTexts returns the scope of the purge of an operator, and each spelling that keys may have for its
-// selection. With an error, some spellings may be missing.
+// purgeTexts returns the scope of an operator's purge, and every spelling of the purged URL, prefix or host that may
+// occur in keys. If it returns an error, some spellings may be missing.
 func (ca *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.Scope, []string, error) {
 	switch {
 	case c.Tag != "":
@@ -94,7 +94,7 @@ func (ca *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.S
 // inquiryWait is how long a purge waits for the event loop to apply the filters to its URL.
 const inquiryWait = 2 * time.Second
 
-// keyURLs returns the URLs of index.keyURLs, and those that the filters before a cache make of a URL.
+// keyURLs returns the results of index.keyURLs, plus the URLs that filters before a cache rewrite text to.
 func (ca *Cache) keyURLs(ctx context.Context, text string) ([]string, error) {
 	u, v := parseKeyURL(text), ca.engine.View.Load()
 	if v == nil {
@@ -104,8 +104,9 @@ func (ca *Cache) keyURLs(ctx context.Context, text string) ([]string, error) {
 	return httpfield.Union(ca.IndexOf(v.Snapshot).keyURLs(u), edited), err
 }
 
-// editedPrefixes returns the prefixes of the keys that filters move out of the host or the prefix of a
-// purge. It applies the filters to the path of each route that the purge includes.
+// editedPrefixes returns further key prefixes that a host or prefix purge must cover, because filters rewrite some
+// requests to URLs outside that host or prefix. It finds them by applying the filters to the path of each affected
+// route.
 func (ca *Cache) editedPrefixes(ctx context.Context, c api.CachePurge) ([]string, error) {
 	var roots, starts []keyURL
 	v := ca.engine.View.Load()
@@ -158,7 +159,8 @@ func (ca *Cache) askForEdits(ctx context.Context, v *engine.View, urls []keyURL)
 	}
 }
 
-// editedURLs returns the URL in the key of a GET for u, for each listener on which it reaches a cache.
+// editedURLs returns the URL that the cache key would contain for a GET of u, once for each listener on which that
+// request reaches a cache.
 func (t *thread) editedURLs(v *engine.View, u keyURL) (urls []string) {
 	for name, l := range v.Listeners {
 		if l.Index == nil || l.ForNodes() {
@@ -171,8 +173,8 @@ func (t *thread) editedURLs(v *engine.View, u keyURL) (urls []string) {
 	return urls
 }
 
-// keyURLs returns all URLs that keys may have for a request for u, unless a filter edits it: as it is, and
-// as key.without of each cache and normalize of each listener leave it. Any goroutine may call it.
+// keyURLs returns all URLs under which a request for u may be stored, not counting edits by filters. These are u
+// itself, and u after applying each cache's key.without and each listener's normalize. Any goroutine may call it.
 func (x *index) keyURLs(u keyURL) []string {
 	targets := []string{u.target}
 	for _, l := range x.snapshot.Listeners {
@@ -208,7 +210,7 @@ func parseKeyURL(text string) (u keyURL) {
 
 func (u keyURL) origin() string { return u.scheme + "://" + u.host }
 
-// keyHost returns a host as keys spell it. An invalid one is in no key, and stays as it is.
+// keyHost returns a host as it is spelled in keys. An invalid host occurs in no key, and is returned unchanged.
 func keyHost(text, scheme string) string {
 	if _, ok := h1.ParseAuthority(text); !ok {
 		return text

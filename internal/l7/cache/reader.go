@@ -30,58 +30,62 @@ import (
 // Reader handles one request in the cache. It is the upstream of the request's
 // exchange while the cache responds.
 type Reader struct {
-	serial   uint64 `recycle:"keep"` // number of the requests that used this reader before
+	serial   uint64 `recycle:"keep"` // how often this struct has been reused
 	x        *engine.Exchange
 	cache    *RouteCache
 	thread   *thread
-	fromNode *NodeQuery  // nil for the request of a client
-	request  *l7.Request // as the filters before the cache leave it
+	fromNode *NodeQuery  // nil if the request comes from a client
+	request  *l7.Request // the request after the filters before the cache have edited it
 	query    httpcache.Request
 
-	key       []byte // that was looked up last, see key.go
-	queryText []byte // memory of the target without ignored parameters
+	key       []byte // the key last looked up, see key.go
+	queryText []byte // backing memory for the target without its ignored parameters
 	urlEnd    int    // length of the part of the key that does not depend on Vary
-	baseEnd   int    // length of the part without the mark of identified users
+	baseEnd   int    // length of the key without userMark
 	vary      varyRecord
-	starts    int // fetches that it caused, or tried to
+	starts    int // fetches that the request started or tried to start
 
 	invalidation invalidationState
 
-	restores int // reads of a disk that it caused
+	restores int // disk reads that the request started
 
 	result  telemetry.CacheResult
 	reason  httpcache.Reason
 	forward httpcache.Forward
 	fetched engine.AttemptSummary
 
-	flight     *flight // of the fetch that the request waits for, or whose body it reads
-	waited     bool
-	fetch      fetchRef          // that the request caused
-	relays     bool              // its response is not stored, so the request gets it directly
-	given      cachestore.Object // the response of this fetch; pinned if isGiven is set
-	isGiven    bool
-	failures   int       // fetches that it waited for and that failed
-	failure    *l7.Error // of the last one
-	stale      uint64    // version of the stored response that has to be confirmed for the request
-	accepts    uint64    // version that the request gets even if it is stale, because it was fetched or confirmed for it
-	replaced   bool      // the backend has another version: ask without conditions
-	incomplete bool      // the stored response lacked slices and was removed
-	noParts    bool      // a range of this response can't be stored without the rest
+	// flight tracks the fetch that the request waits for, or whose body it reads.
+	flight   *flight
+	waited   bool
+	fetch    fetchRef          // the fetch that the request caused
+	relays   bool              // that fetch's response is not stored, so it is relayed directly
+	given    cachestore.Object // the object that the fetch stored; pinned if isGiven is set
+	isGiven  bool
+	failures int       // failed fetches that the request waited for
+	failure  *l7.Error // error from the last failed fetch
+	// stale is the version of the stored response that must be revalidated for this request.
+	stale uint64
+	// accepts is a version that the request accepts even if stale, because it was fetched or revalidated for this
+	// request.
+	accepts    uint64
+	replaced   bool // the backend has a different version, so fetch without conditions
+	incomplete bool // the stored response lacked slices and was removed
+	noParts    bool // a range of this response can't be stored without the rest
 
 	stored    httpcache.Object // freshness data of the object that is served
 	retry     time.Time        // when the object may be refreshed again after a failed refresh
-	length    int64            // of the object's body
+	length    int64            // stored body length; -1 if unknown
 	received  int64            // as in fetchRecord
 	backend   uint64           // as in fetchRecord
 	updated   l7.Header        // replaces the stored fields after a 304 that may not be stored
-	confirmed bool             // by a 304, for this request
+	confirmed bool             // a 304 revalidated the response for this request
 	Body      cacheBody
 	text      []byte // memory that the strings of response point into
 	fields    []l7.Field
-	unshared  l7.Header // of the fetch that the request caused, not stored for others
+	unshared  l7.Header // fields from the request's own fetch that are not stored for others
 	response  l7.Response
-	scheduled bool `recycle:"keep"` // in the loop's list; outlives the request
-	explains  bool // for an operator: its lookups count as no hits
+	scheduled bool `recycle:"keep"` // queued on the loop; survives Reset
+	explains  bool // a dry run for an operator, whose lookups do not count as hits
 }
 
 // Reset clears the reader in place, because a literal with fields would be built and then copied.
@@ -100,10 +104,11 @@ func (r *Reader) Reset() {
 	b.copied, b.text, b.held.pieces, b.sent.hash = copied, separator, pieces, hash
 }
 
-// Request is the Request phase of the filter cache. It takes the request unless that passes.
+// Request is the cache filter's Request phase. It returns true if the cache handles the request, and false if the
+// request passes on to the next filter.
 func (c *RouteCache) Request(x *engine.Exchange) (taken bool) { return c.newReader(x).handle() }
 
-// newReader returns the reader of a request, which ends with it.
+// newReader returns the Reader for a request. It is released when the exchange ends.
 func (c *RouteCache) newReader(x *engine.Exchange) *Reader {
 	t := c.service.Threads[x.Thread.Index]
 	r := t.readers.Get()
@@ -201,9 +206,9 @@ func (r *Reader) edit() *l7.Error {
 	return nil
 }
 
-// compose points r.request to the head that a backend would get. All spellings of a host have the same
-// key, so the backend gets that of the key. Otherwise a client could have a 404 or a redirect for
-// "Shop.example." stored for all. For the same reason, the backend gets the query of the key.
+// compose points r.request to the head that a backend would get. All spellings of a host share one key, so the backend
+// must get the spelling that is in the key. Otherwise a client could request "Shop.example." and have the resulting 404
+// or redirect stored for everyone. For the same reason, the backend gets the query as it is in the key.
 func (r *Reader) compose() {
 	if r.request == &r.x.UpstreamRequest {
 		return
@@ -216,7 +221,7 @@ func (r *Reader) compose() {
 	r.removeIgnored()
 }
 
-// maxStarts bounds how many fetches a request causes, if their responses are not for it.
+// maxStarts limits how many fetches one request starts when it cannot use their responses.
 const maxStarts = 4
 
 // lookUp serves the request, waits or starts a fetch. It returns false if the request
@@ -231,7 +236,7 @@ func (r *Reader) lookUp() bool {
 	o, state := r.find(now)
 	if state == cachestore.Missing && r.restore(now) || state == cachestore.Fetching && r.cache.Store.OnDisk(r.key) {
 		r.wait()
-		r.waited = false // for no other request
+		r.waited = false // waiting for a disk does not count as joining another request
 		return true
 	}
 	if r.refusesNode(state) {
@@ -333,13 +338,14 @@ func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time)
 	return r.validate(o, now)
 }
 
-// waitedForIt reports whether the stored response arrived while the request waited, and had a lifetime.
-// Otherwise the requests for a response that takes longer than its lifetime would fetch it in turn.
+// waitedForIt reports whether the stored response arrived while the request was waiting, and had a lifetime. The
+// request then accepts it even if it is stale by now. Otherwise, requests for a response that takes longer to fetch
+// than its lifetime would each fetch it in turn.
 func (r *Reader) waitedForIt() bool {
 	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.FreshAtOrigin(&r.query)
 }
 
-// isForOthers reports whether the loaded response is for anonymous requests, and this is none.
+// isForOthers reports whether the loaded response may serve only anonymous requests, and this request is personal.
 func (r *Reader) isForOthers() bool {
 	return r.stored.Anonymous && r.cache.policy.IsPersonal(&r.query)
 }
@@ -352,8 +358,8 @@ func (r *Reader) passStored() bool {
 	return r.pass(httpcache.Credentials)
 }
 
-// mayUseOnError reports whether the stale response is served because the last refresh
-// failed, for this request or for one a moment ago.
+// mayUseOnError reports whether the stale response may be served because a refresh has just failed, either for this
+// request or for another one.
 func (r *Reader) mayUseOnError(now time.Time) bool {
 	return (r.failures > 0 || now.Before(r.retry)) && r.stored.UseOnError(now)
 }
@@ -406,8 +412,8 @@ func (r *Reader) Refresh(version uint64, now time.Time) {
 	}
 }
 
-// pass continues the request without the cache. It returns false, the result for lookUp. A
-// request of another node ends instead.
+// pass lets the request continue without the cache, and returns false as the result for lookUp. A request from another
+// node is rejected instead.
 func (r *Reader) pass(reason httpcache.Reason) bool {
 	r.letGo()
 	r.result, r.reason = telemetry.CachePass, reason

@@ -18,10 +18,10 @@ import (
 
 // sentBytes is the hash of the beginning of a body.
 type sentBytes struct {
-	hash     *maphash.Hash `recycle:"keep"` // outlives the request
-	size     int64         // of the hashed bytes
-	on       bool          // bytes are hashed
-	compares bool          // the hash is that of a copy, and has to become want
+	hash     *maphash.Hash `recycle:"keep"` // survives Reset
+	size     int64         // number of bytes hashed
+	on       bool          // hashing is enabled
+	compares bool          // a copy is being hashed, and its hash must equal want
 	want     uint64
 }
 
@@ -56,7 +56,7 @@ func (s *sentBytes) endComparison() bool {
 	return !s.compares
 }
 
-// loseObject releases an object whose fetch has failed. send looks a copy up.
+// loseObject releases an object whose fetch has failed. Reader.send then looks for another copy.
 func (r *Reader) loseObject() {
 	b := &r.Body
 	r.adoptKey(b.Object)
@@ -125,8 +125,8 @@ func (r *Reader) lacksMemory() bool {
 	return httpcache.Reason(reason) == httpcache.Full || httpcache.Reason(reason) == httpcache.TooLarge
 }
 
-// takesCopy reports whether another object has the bytes of the response, or may have them. In the
-// second case it starts the comparison.
+// takesCopy reports whether the response can continue from another object. If no validator proves that the bytes are
+// the same, it starts comparing their hashes.
 func (r *Reader) takesCopy(o cachestore.Object) bool {
 	b := &r.Body
 	head, want := o.Head(), b.length
@@ -166,7 +166,7 @@ func (r *Reader) fetchCopy(now time.Time) bool {
 			f.backend, f.forAll = r.backend, true
 		case state == cachestore.Refused:
 			return false
-		case isStored(state): // since unpark looked
+		case isStored(state): // stored since the caller's lookup
 			r.schedule()
 		}
 		b.awaitsCopy = true

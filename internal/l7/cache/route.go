@@ -12,31 +12,33 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// RouteCache is the filter cache of a route, as it is built into a snapshot.
+// RouteCache is the compiled cache filter of one route in a configuration snapshot.
 type RouteCache struct {
 	service  *Cache
 	settings *stock.CacheSettings
 	policy   httpcache.Policy
-	partial  httpcache.Policy // of responses whose slices are fetched one by one, see slice.go
-	Store    *cachestore.Store
-	limit    int64  // on the size of a stored body, by the settings and the size of the store
-	shape    string // digest of the filters that shape what is stored, which is part of the keys
-	rules    string // digest of the settings that decide what is stored, see nodeRouteKey
+	// partial is the policy for responses whose slices are fetched one by one, see slice.go.
+	partial httpcache.Policy
+	Store   *cachestore.Store
+	// limit is the largest body that is stored, in bytes. It depends on the settings and the size of the store.
+	limit int64
+	shape string // digest of the filters that shape what is stored, which is part of the keys
+	rules string // digest of the settings that decide what is stored, see nodeRouteKey
 
-	place      int          // of the filter in the route's chain
-	edits      bool         // it, or a filter before it, has an Upstream phase
-	identifies []int        // places of the filters before it that identify the user
-	selecting  []int        // places of the filters before it that are in the key if a request skips them
-	inner      engine.Chain // the filters after it
+	place      int          // index of the cache filter in the route's chain
+	edits      bool         // the cache filter or an earlier one has an Upstream phase
+	identifies []int        // indexes of earlier filters that identify the user
+	selecting  []int        // indexes of earlier filters that change the key if they are skipped
+	inner      engine.Chain // the filters after the cache
 
-	ownerRoute *engine.Route // of requests to the owner of a response, see owner.go
-	forNodes   bool          // it serves the requests of other nodes
+	ownerRoute *engine.Route // used for requests to a response's owner, see owner.go
+	forNodes   bool          // this cache serves requests from other nodes
 
 	streak atomic.Int32  // fetches in a row whose responses could not be stored
-	last   atomic.Uint32 // httpcache.Reason of the last one that was counted
+	last   atomic.Uint32 // the httpcache.Reason of the last fetch counted in streak
 }
 
-// minBodies is how many of the largest bodies fit into the store.
+// minBodies limits the size of a stored body, so that at least this many fit into the store.
 const minBodies = 8
 
 // newRouteCache divides the filters of a route at the cache.
@@ -82,7 +84,7 @@ func selectsResponse(f *engine.Filter) bool {
 		!f.ReadOnly && (f.Request != nil || f.Subrequest != nil || f.Upstream != nil))
 }
 
-// BuildStage returns the cache of a route for its filter cache.
+// BuildStage builds the RouteCache for the filter at index at. It returns nil if that filter is not a cache.
 func (ca *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.Filter, at int, files *certs.Files) (engine.Stage, error) {
 	if filters[at].Cache == nil {
 		return nil, nil

@@ -4,11 +4,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 )
 
-// Stored bodies go to clients of HTTP/1 without TLS by sendfile, which copies nothing. The store
-// then replaces the pages before it uses them again. This costs more than it saves for a short
-// body, and for a response that is requested once. So the clients that a fetch serves get copies.
+// Stored bodies are sent to plaintext HTTP/1 clients with sendfile, which avoids a copy. The store must then replace
+// those memory pages before it reuses them. That costs more than it saves for a short body, or for a response that is
+// requested only once. So clients that read along with a fetch get copies.
 const (
-	sendFileFrom  = 256 << 10 // size of the body
+	sendFileFrom  = 256 << 10 // minimum body size in bytes
 	sendFilePiece = 16 << 10
 )
 

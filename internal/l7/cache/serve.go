@@ -19,31 +19,32 @@ import (
 // cacheBody is the part of a stored body that is still to be sent to a request.
 type cacheBody struct {
 	active bool // the head was sent
-	paused bool // the client takes no more for now
+	paused bool // the client cannot accept more for now
 	Object cachestore.Object
 	offset int64
-	end    int64 // -1: the fetch has not ended, and the length is unknown
+	end    int64 // -1 while the length is unknown
 
-	length   int64 // of the stored body
+	length   int64 // length of the stored body
 	answer   httpcache.Answer
 	next     int    // index of the next range of a multipart response
-	boundary string // "": the response has one part
-	text     []byte // precedes a part
-	copied   []byte // for filters, which may change bytes in place
-	waits    bool   // for progress of a fetch
+	boundary string // empty unless the response is multipart
+	text     []byte // the multipart header that precedes a part
+	copied   []byte // a copy for filters, which may change bytes in place
+	waits    bool   // waiting for a fetch to make progress
 
 	// See hold.go.
 	held        heldBody
 	preloading  bool // the head waits for missing slices
-	preloads    int  // further slices for which it waits
+	preloads    int  // how many more slices to wait for
 	pausesFetch bool
 	slice       sliceLoad
 
 	// See resume.go and direct.go.
-	lost       bool      // the fetch of the object has failed, and the object is released
-	awaitsCopy bool      // that another fetch brings
-	sent       sentBytes // of a response without a strong validator, while it is fetched
-	direct     directBody
+	lost       bool // the fetch of the object has failed, and the object is released
+	awaitsCopy bool // waiting for another fetch to store a copy
+	// sent hashes the bytes sent so far, while a response without a strong validator is being fetched.
+	sent   sentBytes
+	direct directBody
 }
 
 func (b *cacheBody) Release() {
@@ -65,8 +66,8 @@ const (
 	maxLead = 4 << 20
 )
 
-// serve sends a stored response whose head load has copied. It releases o when the body is
-// sent. It returns false if the request passes.
+// serve sends a stored response, after Reader.load has copied its head. It releases o once the body is sent. It returns
+// false if the request passes.
 func (r *Reader) serve(o cachestore.Object, state cachestore.State, now time.Time) bool {
 	b := &r.Body
 	b.Object, b.length = o, o.Length()
@@ -80,7 +81,7 @@ func (r *Reader) serve(o cachestore.Object, state cachestore.State, now time.Tim
 	case state != cachestore.Whole && (len(ranges) > 1 || len(ranges) == 1 && ranges[0].Offset > o.Size()+maxLead):
 		return r.pass(httpcache.TooLarge)
 	case !r.sendsBody():
-	case o.InParts() && !r.wantsPart() && len(r.vary.names) > 0: // servers compress no ranges
+	case o.InParts() && !r.wantsPart() && len(r.vary.names) > 0: // servers do not compress ranges
 		return r.refetch(now)
 	case state != cachestore.Whole || b.length > cacheChunk || !o.InOnePiece():
 		return r.secure(now)
@@ -331,7 +332,7 @@ func (r *Reader) continueBody() {
 	}
 }
 
-// sendSeparator sends what precedes the next part of a multipart response, or its end.
+// sendSeparator sends the header of the next part of a multipart response, or the closing boundary.
 func (r *Reader) sendSeparator() {
 	b := &r.Body
 	ranges := b.answer.Ranges()
@@ -374,7 +375,7 @@ func (r *Reader) awaitBody(state cachestore.State, found bool) {
 	}
 }
 
-// cutOff aborts a response of which the client has a part.
+// cutOff aborts a response that the client has received in part.
 func (r *Reader) cutOff() {
 	x := r.x
 	r.letGo()
@@ -419,8 +420,8 @@ func (r *Reader) ResumeBody() {
 
 func (r *Reader) Abort() { r.letGo() }
 
-// relay gives the request a response that is not stored, directly from the fetch. The answer has the
-// status for the client, and at most one range.
+// relay sends the request an unstored response directly from the fetch. answer gives the status for the client and at
+// most one range.
 func (r *Reader) relay(res *l7.Response, answer *httpcache.Answer, reason httpcache.Reason, end bool) {
 	if r.fromNode != nil {
 		r.pass(reason)

@@ -10,27 +10,28 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
-// A client can use two things of the cache beyond its own requests: memory, which its slow responses
-// pin, and connections of backends, by fetches that continue without it. Each has a bound per worker
-// process and a share per client network.
+// A client can tie up two shared resources through the cache: memory, which its slow responses pin, and backend
+// connections, which fetches keep using after the client has gone. Each resource has a limit per worker process and a
+// share per client network.
 
 const (
-	// pinShare is how many segments a client may pin while clients pin half of the memory.
+	// pinShare is how many segments one client may pin once half of the memory is pinned.
 	pinShare = 4
-	// AbandonedShare and RefreshShare are the fetches of one client for which no request waits: those
-	// that it has left, and those that refresh stale responses for it.
+	// AbandonedShare and RefreshShare limit one client's fetches that no request waits for. The first counts fetches
+	// that the client has abandoned, and the second background refreshes of stale responses.
 	AbandonedShare = 4
 	RefreshShare   = 32
-	// backendShare is the part of a backend's connections that each of these two kinds may take.
+	// backendShare is a divisor: each of these two kinds of fetches may use a quarter of a backend's connections.
 	backendShare = 4
 
 	// reviewEvery is how often a fetch without its request looks for other readers.
 	reviewEvery = 250 * time.Millisecond
-	// unreadFor is how long a body of unknown length is fetched without a reader. It may have no end.
+	// unreadFor is how long a body of unknown length is fetched without a reader. Such a body may never end.
 	unreadFor = time.Minute
 )
 
-// clientCounts counts the uses of a resource. Networks with the same hash have one share.
+// clientCounts counts the uses of a resource, in total and per client network. Networks with the same hash are counted
+// together.
 type clientCounts struct {
 	Total     atomic.Int32
 	byNetwork [networkShares]atomic.Int32
@@ -57,10 +58,10 @@ func (c *clientCounts) add(network networkIndex, n int32) {
 // pinCounts counts the segments that responses pin. The total counts each segment once.
 type pinCounts struct {
 	clientCounts
-	bySegment [1 << 14]atomic.Int32 // by the lower bits of its number
+	bySegment [1 << 14]atomic.Int32 // indexed by the low bits of the segment number
 }
 
-// pin reports whether no other response pins the segment.
+// pin counts a pin on a segment, and reports whether it is the only one.
 func (c *pinCounts) pin(network networkIndex, segment int) (first bool) {
 	c.byNetwork[network].Add(1)
 	if first = c.bySegment[segment%len(c.bySegment)].Add(1) == 1; first {
@@ -76,16 +77,16 @@ func (c *pinCounts) unpin(network networkIndex, segment int) {
 	}
 }
 
-// pinsTooMuch reports whether clients pin half of the memory and this one has its share, apart from
-// the given number of segments. Its further responses then come from the backend.
+// pinsTooMuch reports whether half of the memory is pinned and this client has used up its share, not counting except
+// segments. The client's further responses then come from the backend.
 func (r *Reader) pinsTooMuch(except int32) bool {
 	pinned := &r.thread.cache.Memory.Pinned
 	limit := min(r.cache.Store.Segments()/max(1, r.x.View.Config.Workers.Processes), len(pinned.bySegment)) / 2
 	return int(pinned.Total.Load()) > limit && pinned.byNetwork[r.network()].Load()-except >= pinShare
 }
 
-// startInBackground refreshes a response while the request gets the stale one. If the client has its
-// share of such fetches, a later request refreshes it.
+// startInBackground refreshes a response while the request gets the stale one. If the client has used up its share of
+// background fetches, the refresh is left to a later request.
 func (r *Reader) startInBackground(claim *cachestore.Fill) {
 	counts, network, limit := &r.thread.cache.Memory.Refreshes, r.network(), max(1, unattendedLimit(r.x.Pool()))
 	if counts.Total.Load() >= limit || counts.byNetwork[network].Load() >= min(RefreshShare, (limit+1)/2) {
@@ -97,8 +98,8 @@ func (r *Reader) startInBackground(claim *cachestore.Fill) {
 	f.countIn(counts)
 }
 
-// unattendedLimit bounds the fetches from a pool for which no request waits. A hash may select the
-// same backend for all of them.
+// unattendedLimit returns how many fetches that no request waits for may use a pool. It is based on one backend's
+// limit, because a hash may send all of them to the same backend.
 func unattendedLimit(p *engine.Pool) int32 {
 	limit := p.Config.Connections.PerBackend
 	if requests := p.Config.Connections.Requests; requests > 0 {
@@ -107,7 +108,7 @@ func unattendedLimit(p *engine.Pool) int32 {
 	return int32(limit / backendShare)
 }
 
-// countIn moves the fetch to other counts, or to none if they are nil.
+// countIn removes the fetch from its current counts and adds it to counts, which may be nil.
 func (f *fetch) countIn(counts *clientCounts) {
 	if f.counted != nil {
 		f.counted.add(f.network, -1)
@@ -117,15 +118,15 @@ func (f *fetch) countIn(counts *clientCounts) {
 	}
 }
 
-// lostRequester is called when the request that caused the fetch needs it no more. The rest of the
-// response may arrive in this turn of the loop, so the review waits for that.
+// lostRequester is called when the request that caused the fetch no longer needs it. The review is deferred, because
+// the rest of the response may still arrive in this turn of the loop.
 func (f *fetch) lostRequester(network networkIndex) {
 	f.network, f.reviews = network, true
 	f.schedule()
 }
 
-// review decides whether a fetch without its request continues: while other requests need it, or
-// within the share of its client.
+// review decides whether a fetch continues after its request has gone. It continues while other requests need it, or if
+// it fits into its client's share.
 func (f *fetch) review() {
 	l := f.thread.Loop
 	if f.readAt == 0 {

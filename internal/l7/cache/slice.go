@@ -49,8 +49,8 @@ func (r *Reader) refusesParts(now time.Time) bool {
 	return state == cachestore.Refused
 }
 
-// open stores the head of a 206 and the slice that it has. If that is not allowed, the request
-// that caused the fetch passes, as others for a range do for some time.
+// open stores the head of a 206 and the slice that it carries. If that is not allowed, the request that caused the
+// fetch passes, and so do other range requests for a while.
 func (f *fetch) open(res *l7.Response, now time.Time) {
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: f.since, Received: now}
 	object, part, reason := f.cache.partial.StorePart(&f.query, &response)
@@ -88,7 +88,7 @@ func (f *fetch) storeHead(o *httpcache.Object, res *httpcache.Response, part htt
 	t.Scratch = appendHead(t.Scratch[:0], o, f.lastFetch(), f.variant(), fields)
 	start := part.Offset
 	if start%cachestore.SliceSize != 0 || part.Length != min(cachestore.SliceSize, part.Total-start) {
-		start = -1 // the backend sent another part than the slice
+		start = -1 // the backend sent a different range from the requested slice
 	}
 	stored, slice, err := fill.Partial(t.Scratch, f.meta(o, fields, part.Total), start)
 	if err != nil {
@@ -121,8 +121,8 @@ func (f *fetch) refuseParts(reason httpcache.Reason, status int, now time.Time) 
 	f.flight.progress()
 }
 
-// exceeds reports whether the request wants more of a response in parts than the cache stores
-// of one body. Then the slices that it fetches would replace everything else.
+// exceeds reports whether the request asks for more bytes of a partially stored response than the size limit for one
+// body. The slices that it fetches would then evict everything else.
 func (r *Reader) exceeds(a *httpcache.Answer, length int64) bool {
 	if length <= r.cache.limit || r.query.Method != "GET" || a.Status != 200 && a.Status != 206 {
 		return false
@@ -137,22 +137,22 @@ func (r *Reader) exceeds(a *httpcache.Answer, length int64) bool {
 const (
 	// maxSliceTries bounds how often a request fetches the same slice.
 	maxSliceTries = 2
-	// maxSlicePolls bounds how often it looks for free memory for a slice, once per cachePoll.
+	// maxSlicePolls limits how often a request looks for free memory for a slice, once per cachePoll.
 	maxSlicePolls = 100
 )
 
 // sliceLoad counts the attempts of a request to get one slice.
 type sliceLoad struct {
 	begun        bool
-	start        int64 // of the slice in the body
+	start        int64 // offset of the slice in the body
 	restored     bool  // a disk was read
 	tries, polls int
 }
 
 func (s *sliceLoad) is(start int64) bool { return s.begun && s.start == start }
 
-// loadSlice gets the slice with the byte at an offset from a disk or the backend, unless another request
-// does. It returns the key whose progress the request has to wait for, or nil if the slice will not be stored.
+// loadSlice starts loading the slice that contains offset from a disk or the backend, unless another request is already
+// doing so. It returns the key whose progress the request must wait for, or nil if the slice will not be stored.
 func (r *Reader) loadSlice(offset int64) (key []byte) {
 	b, t, store := &r.Body, r.thread, r.cache.Store
 	now, key, s := t.Loop.Time(), b.Object.SliceKey(offset), &b.slice
@@ -169,7 +169,7 @@ func (r *Reader) loadSlice(offset int64) (key []byte) {
 		return nil
 	case !r.resumable() || s.tries == maxSliceTries:
 		s.polls++
-		if p := store.Progress(key, now); p.Running() || isStored(p.State()) { // by another thread, since the request looked
+		if p := store.Progress(key, now); p.Running() || isStored(p.State()) { // another thread has loaded it since the request looked
 			return key
 		}
 		return nil
@@ -235,8 +235,8 @@ func (f *fetch) mayStorePart(res *l7.Response, now time.Time) bool {
 	return reason == httpcache.None
 }
 
-// Forget removes this version of a stored response, or any one if version is 0. Until the given time,
-// requests for it pass for this reason.
+// Forget removes the given version of a stored response, or any version if version is 0. Requests for the key then pass
+// with the given reason until the given time.
 func (c *RouteCache) Forget(t *thread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
 	now := t.Loop.Time()
 	o, state := c.Store.Find(key, now)

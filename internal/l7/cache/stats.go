@@ -46,7 +46,7 @@ type fetchResult uint8
 
 const (
 	FetchStored      fetchResult = iota
-	fetchConfirmed               // by a 304
+	fetchConfirmed               // revalidated by a 304
 	fetchUncacheable             // a response that may not be stored
 	fetchFailed
 	fetchResults
@@ -69,7 +69,7 @@ func (f *fetch) count(r fetchResult) {
 	}
 }
 
-// Samples returns the metrics of the cache, none if no route has had one.
+// Samples returns the cache metrics, or nil if no route has used the cache.
 func (ca *Cache) Samples() []stats.Sample {
 	ca.Memory.mu.Lock()
 	defer ca.Memory.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// take decides whether the response is stored. Otherwise the request that caused the fetch
-// gets it directly, and all that wait are released at once.
+// take stores the response if that is allowed. If not, the request that caused the fetch gets the response directly,
+// and all waiting requests are released at once.
 func (f *fetch) take(res *l7.Response, end bool, now time.Time) {
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: f.since, Received: now}
 	if end {
@@ -74,8 +74,8 @@ func (f *fetch) giveUnshared(fields []l7.Field) {
 	}
 }
 
-// relay passes a response directly to the request that caused the fetch. The backend has not got the
-// conditions and the range of that request, so relay applies them, or lets the request pass.
+// relay passes a response directly to the request that caused the fetch. The backend did not see that request's
+// conditions or range, so relay applies them itself, or lets the request pass.
 func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason httpcache.Reason, end bool) {
 	r := f.waiting()
 	if r == nil {
@@ -140,7 +140,7 @@ func (f *fetch) failed(e *l7.Error, now time.Time) {
 		r.failure = e
 	}
 	if r := f.requester(); r != nil {
-		r.failures++ // it had its try
+		r.failures++ // the requester has used up its retry
 	}
 	if f.claim == nil {
 		f.flight.progress()
@@ -170,7 +170,7 @@ func (f *fetch) lastFetch() fetchRecord {
 	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
 }
 
-// confirm takes a 304: the old object is fresh again.
+// confirm handles a 304, which makes the old object fresh again.
 func (f *fetch) confirm(res *l7.Response, now time.Time) {
 	if !httpcache.Updates(f.stored, res.Header) {
 		for _, r := range f.flight.Readers {
@@ -269,7 +269,7 @@ func (f *fetch) meta(o *httpcache.Object, fields []l7.Field, length int64) cache
 	return cachestore.Meta{Length: length, Expires: expiry(o), Tags: f.tags(fields)}
 }
 
-// tags returns the tags of a response as the store has them.
+// tags returns the hashed tags of a response, as the store records them.
 func (f *fetch) tags(fields []l7.Field) (tags []uint64) {
 	for _, tag := range httpcache.AppendTags(nil, originOf(f.key), fields) {
 		tags = append(tags, f.cache.Store.Tag([]byte(tag)))
@@ -277,7 +277,7 @@ func (f *fetch) tags(fields []l7.Field) (tags []uint64) {
 	return tags
 }
 
-// originOf returns the scheme and the host of a key, as a part of it.
+// originOf returns the scheme and host at the start of a key. The result shares the key's memory.
 func originOf(key []byte) string {
 	_, host, _ := bytes.Cut(key, []byte("://"))
 	end := len(key)
@@ -287,9 +287,9 @@ func originOf(key []byte) string {
 	return unsafe.String(unsafe.SliceData(key), end)
 }
 
-// place returns the Fill that stores the response. Usually that is the claim. The response
-// needs another key in two cases: its Vary has other names than those of earlier responses,
-// or an identified user requested it, but all users may get it.
+// place returns the Fill that stores the response, which is usually the claim. The response needs a different key in
+// two cases: its Vary lists other fields than earlier responses did, or an identified user requested it but all users
+// may get it.
 func (f *fetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache.Reason) {
 	names, ok := varyNames(res.Fields)
 	if !ok || !f.vary.setNames(names) {
@@ -304,7 +304,7 @@ func (f *fetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache.Reas
 	fill := f.claim
 	if !bytes.Equal(key, f.key) {
 		if fill = f.replace(key); fill == nil {
-			return nil, httpcache.Full // another request fetches the same
+			return nil, httpcache.Full // another request is fetching that key
 		}
 		fill.Continues(f.claim)
 	}
@@ -325,8 +325,7 @@ func (f *fetch) markCopy(fill *cachestore.Fill) {
 	}
 }
 
-// move lets the requests that wait for the claimed key look it up again, and makes the
-// fetch one of another key.
+// move switches the fetch to another key. Requests that wait for the claimed key repeat their lookup.
 func (f *fetch) move(key []byte) {
 	if f.claim != nil {
 		f.claim.Break()
@@ -346,7 +345,7 @@ func (f *fetch) addVariant() {
 	v.hashes = append(v.hashes, v.hash)
 	fill := f.recordFill(url)
 	if fill == nil {
-		return // another response is being recorded, and this one with the next fetch
+		return // another fetch is updating the record; the next fetch will add this variant
 	}
 	if fill.Head(v.encode(), cachestore.Meta{Expires: f.since.AddDate(10, 0, 0)}) != nil {
 		fill.Break()
@@ -355,8 +354,8 @@ func (f *fetch) addVariant() {
 	fill.End()
 }
 
-// removeVariant makes room in the record. It removes a variant that is missing or stale, or else the
-// oldest one with the fewest hits, so that a client with ever new values replaces only its own.
+// removeVariant makes room in the record. It removes a variant that is missing or stale, or else the oldest one with
+// the fewest hits. A client that keeps sending new header values thus evicts only its own variants.
 func (f *fetch) removeVariant(url []byte) {
 	v, victim, fewest := &f.vary, 0, cachestore.MaxHits+1
 	for i, hash := range v.hashes {
@@ -387,8 +386,8 @@ func (f *fetch) recordFill(url []byte) *cachestore.Fill {
 	return f.replace(url)
 }
 
-// replace returns a Fill for another key than the claimed one, whether or not that has an object. It
-// returns nil if another fetch has this key.
+// replace returns a Fill for a key other than the claimed one, whether or not an object is stored there. It returns nil
+// if another fetch has claimed that key.
 func (f *fetch) replace(key []byte) *cachestore.Fill {
 	w := f.thread.cacheWriter(f.cache.Store)
 	o, state := f.cache.Store.Find(key, f.since)

@@ -53,9 +53,9 @@ func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 	return p, true
 }
 
-// pauseForStore pauses the backend until the next tick if the store is full, or if all readers are too far behind, and
-// reports whether it has. A reader in another worker may ask for a pause at any instruction, so only this function
-// reads that request: a pause without the timer would never end.
+// pauseForStore pauses the backend until the next tick if the store is full or all readers are too far behind, and
+// reports whether it did. A reader in another worker can ask for a pause at any moment. Only this function may check
+// for that, because it also sets the timer without which the pause would never end.
 func (f *fetch) pauseForStore() bool {
 	l := f.thread.Loop
 	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(l.Time())

@@ -31,10 +31,10 @@ const MaxVariants = 32
 
 // varyRecord is stored under a URL whose responses vary.
 type varyRecord struct {
-	names    []byte   // of the fields, as httpcache.VaryNames returns them
-	hashes   []uint64 // of the variants that were stored
+	names    []byte   // the fields that Vary lists, as httpcache.VaryNames returns them
+	hashes   []uint64 // one hash for each stored variant
 	composed bool     // the proxy sets one of the fields itself
-	hash     uint64   // of the request's variant
+	hash     uint64   // hash of the current request's variant
 }
 
 // encode returns the record as a head for the store.
@@ -51,7 +51,7 @@ func (v *varyRecord) encode() []byte {
 	return head
 }
 
-// read takes a record from a head. It reports false if the head is one of a response.
+// read decodes a record from a stored head. It reports false if the head belongs to a response instead.
 func (v *varyRecord) read(head []byte) bool {
 	if len(head) < 4 || head[0] != headVary {
 		return false
@@ -68,7 +68,7 @@ func (v *varyRecord) read(head []byte) bool {
 	return true
 }
 
-// appendValues appends the names with the values in a request.
+// appendValues appends the field names, followed by their values in a request.
 func (v *varyRecord) appendValues(dst []byte, fields l7.Header) []byte {
 	dst = append(append(dst, v.names...), '\n')
 	return httpcache.AppendVariant(dst, unsafe.String(unsafe.SliceData(v.names), len(v.names)), fields)

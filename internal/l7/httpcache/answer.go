@@ -18,7 +18,7 @@ type ByteRange struct{ Offset, Length int64 }
 
 // Answer is how a stored response answers a request.
 type Answer struct {
-	// Status is that of the stored response, or 206, 304 or 416.
+	// Status is the stored response's status, or 206, 304 or 416.
 	Status int
 	ranges [MaxRanges]ByteRange
 	count  int
@@ -28,9 +28,9 @@ type Answer struct {
 // multipart/byteranges. It is empty unless Status is 206.
 func (a *Answer) Ranges() []ByteRange { return a.ranges[:a.count] }
 
-// Answer evaluates the conditions and the range of q for a stored response that may
-// serve it (RFC 9111 section 4.3.2, RFC 9110 section 13.2.2). Length is that of the
-// stored body, -1 if it is not known yet; then the range is ignored.
+// Answer evaluates the conditions and the range of q against a stored response that may serve it (RFC 9111 section
+// 4.3.2, RFC 9110 section 13.2.2). length is the length of the stored body, or -1 if it is not known yet, in which case
+// the range is ignored.
 func (o *Object) Answer(q *Request, stored []h1.Field, length int64) (a Answer) {
 	a.Status = int(o.Status)
 	if q.has&(hasIfNoneMatch|hasIfModifiedSince|hasRange) == 0 {
@@ -112,7 +112,7 @@ func matches(list, etag string) bool {
 	return false
 }
 
-// opaqueTag returns an entity tag without the mark of weakness.
+// opaqueTag returns an entity tag without its W/ prefix.
 func opaqueTag(etag string) string { return strings.TrimPrefix(etag, "W/") }
 
 // rangeApplies evaluates If-Range by the strong comparison (RFC 9110 section 13.1.5).
@@ -161,7 +161,7 @@ func parseRanges(text string, length int64, ranges *[MaxRanges]ByteRange) (count
 	return count, found
 }
 
-// parseRange reads one range. Its Length is 0 if it is behind the end of the body.
+// parseRange reads one range. The result's Length is 0 if the range starts past the end of the body.
 func parseRange(s string, length int64) (r ByteRange, valid bool) {
 	from, to, found := strings.Cut(s, "-")
 	if !found {
@@ -185,7 +185,7 @@ func parseRange(s string, length int64) (r ByteRange, valid bool) {
 	return ByteRange{Offset: first, Length: last - first + 1}, true
 }
 
-// parsePosition reads digits. Larger values than any body has become 1<<59.
+// parsePosition parses a decimal byte position. It caps the value at 1<<59, which is larger than any body.
 func parsePosition(s string) (n int64, ok bool) {
 	for i := range len(s) {
 		if !isDigit(s[i]) {
@@ -196,8 +196,8 @@ func parsePosition(s string) (n int64, ok bool) {
 	return n, s != ""
 }
 
-// AppendContentRange appends the value of Content-Range (RFC 9110 section 14.4) for a
-// part of a body of length bytes. A part without bytes is that of a 416.
+// AppendContentRange appends the value of Content-Range (RFC 9110 section 14.4) for a part of a body of length bytes.
+// An empty part gives the form used in a 416, such as "bytes */1000".
 func AppendContentRange(dst []byte, r ByteRange, length int64) []byte {
 	dst = append(dst, "bytes "...)
 	if r.Length == 0 {
@@ -209,9 +209,8 @@ func AppendContentRange(dst []byte, r ByteRange, length int64) []byte {
 	return strconv.AppendInt(append(dst, '/'), length, 10)
 }
 
-// AppendPart appends what precedes the bytes of one part of multipart/byteranges (RFC
-// 9110 section 14.6). ContentType is that of the stored response, perhaps "". The
-// boundary must not occur in the body: use 16 random bytes.
+// AppendPart appends the header of one part of multipart/byteranges (RFC 9110 section 14.6). contentType is the stored
+// response's type, and may be "". The boundary must not occur in the body, so use 16 random bytes.
 func AppendPart(dst []byte, boundary, contentType string, r ByteRange, length int64) []byte {
 	dst = append(append(append(dst, "\r\n--"...), boundary...), "\r\n"...)
 	if contentType != "" {
@@ -226,8 +225,8 @@ func AppendPartsEnd(dst []byte, boundary string) []byte {
 	return append(append(append(dst, "\r\n--"...), boundary...), "--\r\n"...)
 }
 
-// AppendUnsatisfied appends the stored fields that a 416 has: none that describe the
-// body, and none that let a cache in front store the 416 for requests without a range.
+// AppendUnsatisfied appends the stored fields that belong in a 416. It leaves out those that describe the body, and
+// those that would let a cache in front serve the 416 to requests without a range.
 func AppendUnsatisfied(dst, stored []h1.Field) []h1.Field {
 	from := len(dst)
 	dst = AppendNotModified(dst, stored)

@@ -36,7 +36,7 @@ func (p *Policy) hasOtherCookie(fields []h1.Field) bool {
 	return false
 }
 
-// credentialWords has the parts of field names that suggest a credential, by their first letter.
+// credentialWords lists the substrings of field names that suggest a credential, indexed by their first letter.
 var credentialWords = [256][]string{
 	'a': {"auth"}, 'c': {"credential"}, 'j': {"jwt"}, 'k': {"key"}, 'p': {"passw"},
 	's': {"session", "secret"}, 't': {"token"}, 'u': {"user"},

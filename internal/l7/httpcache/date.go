@@ -5,9 +5,8 @@ import "time"
 // dateLayout is the preferred form of an HTTP date (RFC 9110 section 5.6.7).
 const dateLayout = "Mon, 02 Jan 2006 15:04:05 GMT"
 
-// parseDate reads an HTTP date in one of its three forms and returns seconds since
-// 1970. Letters match without case, everything else exactly. Now resolves the two
-// digits of a year in the form of RFC 850.
+// parseDate reads an HTTP date in one of its three forms and returns Unix seconds. Letters match case-insensitively,
+// and everything else must match exactly. now decides the century of a two-digit year in the RFC 850 form.
 func parseDate(s string, now time.Time) (seconds int64, ok bool) {
 	var day, month, year, clock string
 	switch {

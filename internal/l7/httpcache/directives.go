@@ -9,11 +9,10 @@ import (
 type directive struct {
 	name  string // as received; names compare without case
 	value string // without the quotes of a quoted string, escapes as received
-	valid bool   // false: other bytes than the grammar allows follow the name or the value
+	valid bool   // false if bytes that the grammar forbids follow the name or the value
 }
 
-// parseDirective reads a member of a list. A malformed one has the name that it begins
-// with, which may be empty.
+// parseDirective parses one member of the list. For a malformed member, name is its leading token, which may be empty.
 func parseDirective(member string) directive {
 	name, value := cutToken(member)
 	d := directive{name: name, valid: name != "" && value == ""}
@@ -52,8 +51,7 @@ type control struct {
 
 var noControl = control{maxAge: -1, sharedMaxAge: -1, staleRevalidate: -1, staleError: -1}
 
-// readControl reads all lines of Cache-Control. The first of equal directives counts
-// (RFC 9111 section 4.2.1).
+// readControl reads all Cache-Control lines. If a directive is repeated, the first one counts (RFC 9111 section 4.2.1).
 func readControl(fields []h1.Field) control {
 	c := noControl
 	for i := range fields {
@@ -76,7 +74,7 @@ func readControl(fields []h1.Field) control {
 	return c
 }
 
-// time returns the member that a directive with seconds sets, or nil.
+// time returns the field of c that the named directive sets, or nil if the directive takes no seconds.
 func (c *control) time(name string) *int32 {
 	switch {
 	case equalFold(name, "max-age"):
@@ -91,8 +89,8 @@ func (c *control) time(name string) *int32 {
 	return nil
 }
 
-// set applies a directive without seconds. A malformed one restricts, but permits
-// nothing.
+// set applies a directive that takes no seconds. A malformed directive still counts if it restricts caching, such as
+// no-store, but not if it permits something, such as public.
 func (c *control) set(d *directive, on bool) {
 	switch name := d.name; {
 	case equalFold(name, "no-store"):
@@ -115,8 +113,8 @@ func (c *control) set(d *directive, on bool) {
 	}
 }
 
-// qualify sets a directive that concerns the fields in its value, or the whole
-// response when it has none (RFC 9111 sections 5.2.2.4 and 5.2.2.7).
+// qualify applies no-cache or private. The directive covers the fields listed in its value, or the whole response if it
+// lists none (RFC 9111 sections 5.2.2.4 and 5.2.2.7).
 func (c *control) qualify(whole *bool, d *directive, on bool) {
 	if on && d.valid && isFieldList(d.value) {
 		c.fields = true

@@ -9,11 +9,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/structured"
 )
 
-// AppendStored appends the fields of a response that a cache stores (RFC 9111 section
-// 3.1): not those of one connection or listed in Connection, nor those that no-cache
-// or private list, nor Set-Cookie, nor Content-Length and Age, which are computed for each
-// response. A response without Date gets the time of its receipt (RFC 9110 section
-// 6.6.1). The values are not copied.
+// AppendStored appends the response fields that a cache stores (RFC 9111 section 3.1). It leaves out hop-by-hop fields,
+// fields listed in Connection, no-cache or private, and Set-Cookie. It also leaves out Content-Length and Age, which
+// are computed for each response. A response without Date gets the time of its receipt (RFC 9110 section 6.6.1). The
+// values are not copied.
 func AppendStored(dst, fields []h1.Field, received time.Time) []h1.Field {
 	h := readHead(fields)
 	for i := range fields {
@@ -139,11 +138,10 @@ func describesBody(name string) bool {
 	return equalFold(name, "content-length") || equalFold(name, "content-encoding") || equalFold(name, "content-range")
 }
 
-// AppendFetch appends the fields of the backend's request for q. Stored are the fields
-// of the response to validate, nil if there is none. The client's conditions, Range
-// and Cache-Control are not forwarded: the cache evaluates them itself. Fields that
-// make some backends respond for another URL, host or method are not forwarded either:
-// they are not part of the key, so one client could choose the response of all.
+// AppendFetch appends the fields of the backend request for q. stored holds the fields of the response to revalidate,
+// or is nil. The client's conditions, Range and Cache-Control are not forwarded, because the cache evaluates them
+// itself. Nor are fields such as X-Original-URL, which make some backends respond for another URL, host or method. They
+// are not part of the key, so one client could use them to choose the response that everyone gets.
 func AppendFetch(dst []h1.Field, q *Request, stored []h1.Field) []h1.Field {
 	for i := range q.Fields {
 		if !staysHere(q.Fields[i].Name, q.Reload) {
