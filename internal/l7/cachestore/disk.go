@@ -11,11 +11,11 @@ import (
 
 // # Disks
 //
-// A disk has copies of the records that were requested again. The index refers to them in
-// places that no record in memory needs, so a disk costs no further memory, and a lookup finds
-// both. A fetch first tries Fill.Restore, which puts the copy into the memory again.
+// A disk holds copies of the records that were requested more than once. The index refers to them from slots that no
+// record in memory needs, so a disk costs no extra memory, and one lookup finds both kinds. A fetch first tries
+// Fill.Restore, which loads the copy back into memory.
 //
-// The copy of a record never has another content than the memory:
+// A copy on disk never differs from the record in memory:
 //
 //	new response                            copy
 //	P1 publish the record                   C1 put the place on the disk into the index
@@ -24,8 +24,8 @@ import (
 //
 // If C1 comes before P2, P2 removes the copy. Otherwise P1 comes before C2, which notices it.
 //
-// A memory that is created takes the seed of its hashes and the purges from a disk, so that the
-// records there stay valid (disk_purge.go). The index is read from the tables of the disk.
+// A newly created memory takes its hash seed and the purge orders from a disk, so that the records there stay valid
+// (disk_purge.go). The index is rebuilt from the disk's tables.
 
 // MaxDisks is how many disks a store uses.
 const MaxDisks = 8
@@ -35,24 +35,25 @@ type Disk struct {
 	Name    string         // for DiskStats
 	File    cachedisk.File // from cachedisk.Preallocate
 	Size    int64
-	Timeout time.Duration // after which a read counts as a miss
-	Report  func(error)   // gets the error that takes the disk out of use, and nil when it is used again
+	Timeout time.Duration // a read that takes longer counts as a miss
+	// Report is called with the error that takes the disk out of use, and with nil when it is back in use.
+	Report func(error)
 }
 
 // diskState is what all processes know about a disk.
 type diskState struct {
-	file     atomic.Uint64 // whose records the index has; 0: none
-	sequence atomic.Uint64 // of the segment that was taken last
-	recorded atomic.Uint64 // the disk has the purge orders up to this one
-	dirty    pageSet       // the pages of the table of invalidations that the disk lacks
+	file     atomic.Uint64 // ID of the file whose records are in the index, or 0
+	sequence atomic.Uint64 // sequence number of the disk segment allocated last
+	recorded atomic.Uint64 // the last purge order written to the disk
+	dirty    pageSet       // pages of the invalidation table not yet written to the disk
 	aged     atomic.Uint64 // the sequence at which the current generation of the Bloom filter began
 }
 
-// disk is the handle of this process.
+// disk is this process's handle on a disk.
 type disk struct {
 	*cachedisk.Disk
 	name    string
-	timeout time.Duration // for a read, and again for free memory
+	timeout time.Duration // limits a read, and then the wait for free memory
 	s       *Store
 	number  uint64
 	shared  *diskState
@@ -60,7 +61,7 @@ type disk struct {
 	memory  uint64 // identifies the memory
 
 	joined    atomic.Bool // the file belongs to the memory, so that purges are recorded there
-	ready     atomic.Bool // the index has its records, so that others may be written
+	ready     atomic.Bool // its records are in the index, so new ones may be written
 	recording atomic.Bool
 }
 
@@ -110,7 +111,7 @@ func (d *disk) next() (n uint64) {
 	return n
 }
 
-// joinPeriod is how often a process looks whether it can use a disk.
+// joinPeriod is how often a process checks whether it can use a disk.
 const joinPeriod = 100 * time.Millisecond
 
 // join puts the records of the disk into the index, unless another process has done so.
@@ -171,7 +172,7 @@ func (d *disk) load() error {
 	return nil
 }
 
-// The place of an entry of kindDisk.
+// The place field of a kindDisk entry holds the disk number above diskShift, and the position on the disk below it.
 const diskShift = 32
 
 func (e entry) disk() uint64      { return e.place() >> diskShift }
@@ -198,8 +199,8 @@ func (s *Store) forget(hash uint64) {
 	}
 }
 
-// insert makes the index refer to a record on the disk: steps C1 to C3. The record was fetched at
-// this time; 0: unknown. It replaces an earlier one if that is older.
+// insert makes the index refer to a record on the disk (steps C1 to C3). fetched is when the record was fetched, or 0
+// if unknown. An existing entry for the same disk is replaced only if older returns true for it.
 func (d *disk) insert(hash, place uint64, fetched int64, older func(place uint64) bool) {
 	e := makeEntry(kindDisk, 0, hash, d.number<<diskShift|place)
 	at, old := diskVacancy(d.s.bucket(hash), hash, place)
@@ -211,8 +212,8 @@ func (d *disk) insert(hash, place uint64, fetched int64, older func(place uint64
 	}
 }
 
-// diskVacancy selects the place for a record on a disk: that of the same key, a free one, or that
-// of another record on a disk.
+// diskVacancy selects the index slot for a record on a disk. It prefers the slot of the same key, then a free slot,
+// then the slot of another record on a disk.
 func diskVacancy(b *bucket, hash, start uint64) (at *atomic.Uint64, old entry) {
 	best := 3
 	for i := range b {
@@ -236,8 +237,8 @@ func diskVacancy(b *bucket, hash, start uint64) (at *atomic.Uint64, old entry) {
 	return at, old
 }
 
-// hasOther reports whether the memory has another response for a key than the one that was
-// fetched at this time, or fetches or refuses it.
+// hasOther reports whether the memory holds a different response for a key than the one fetched at the given time, or
+// the key is being fetched or refused.
 func (s *Store) hasOther(hash uint64, fetched int64) bool {
 	b := s.bucket(hash)
 	for i := range b {
@@ -263,7 +264,7 @@ func (s *Store) hasOther(hash uint64, fetched int64) bool {
 	return false
 }
 
-// replaced removes a record that the disk replaces by another one.
+// replaced removes a record from the index when the disk overwrites it.
 func (d *disk) replaced(hash, place uint64) {
 	d.s.use(func() {
 		if at, e := d.s.onDisk(hash); at != nil && e.disk() == d.number && e.diskPlace() == place {
@@ -272,7 +273,7 @@ func (d *disk) replaced(hash, place uint64) {
 	})
 }
 
-// DiskStats has the numbers of a disk, as this process counts them.
+// DiskStats holds a disk's statistics, as this process counts them.
 type DiskStats struct {
 	Name  string
 	Ready bool // the index has its records
@@ -280,7 +281,7 @@ type DiskStats struct {
 	Count func(cachedisk.Event) uint64
 }
 
-// Disks returns the numbers of the disks, in the sequence of Open.
+// Disks returns the statistics of the disks, in the order in which they were passed to Open.
 func (s *Store) Disks() (out []DiskStats) {
 	for _, d := range s.disks {
 		out = append(out, DiskStats{d.name, d.ready.Load(), d.Out(), d.Count})

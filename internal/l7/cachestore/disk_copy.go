@@ -14,9 +14,9 @@ import (
 // short-lived objects would be written again and again.
 const minLifetime = 30 * time.Second
 
-// maintainDisks records purges, and copies a part of the memory. The caller holds
-// lockMaintenance. Records are also copied when they leave the memory, but this would be too late
-// for the most frequent ones if the host restarts.
+// maintainDisks writes purges to the disks, and copies one segment's records to them. The caller holds lockMaintenance.
+// Records are also copied when they are evicted, but the most popular ones never are, and would be lost if the host
+// restarted.
 func (s *Store) maintainDisks() {
 	if len(s.disks) == 0 {
 		return
@@ -47,8 +47,8 @@ func (s *Store) hasRecords(segment uint32) bool {
 	return false
 }
 
-// save copies the records of a segment that were requested again and that no disk has. Each key
-// has its disk, so that no two disks have different responses for it.
+// save copies those records of a segment that were requested again and are not on a disk yet. A key always maps to the
+// same disk, so two disks never hold different responses for it.
 func (s *Store) save(segment uint32) {
 	if len(s.disks) == 0 {
 		return
@@ -104,8 +104,8 @@ func (c *copies) write(d *disk) {
 		return
 	}
 	fetched := c.fetched
-	// The disk first gets all purge orders that the copies were checked against. Otherwise, others
-	// would have their numbers if the host stops in between.
+	// First write all purge orders that the copies were checked against. Otherwise, if the host stopped in between, new
+	// orders would reuse their numbers.
 	c.batch.Write(d.writeOrders, func(n int, hash, place uint64) {
 		d.s.use(func() { d.insert(hash, place, fetched[n], func(uint64) bool { return true }) })
 	})
@@ -137,7 +137,7 @@ type unpacked struct {
 	head, body []byte
 }
 
-// unpack checks a copy. It reports false if that is of another key, purged or invalidated.
+// unpack decodes and checks a copy. It reports false if the copy belongs to another key, or was purged or invalidated.
 func (s *Store) unpack(p, key []byte, hash uint64) (c unpacked, ok bool) {
 	var words [packedWords]uint64
 	if len(p) < packedWords*8 {

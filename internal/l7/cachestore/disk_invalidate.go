@@ -11,9 +11,9 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// Nothing advances the marks of the copies on disks, so the floors of the memory's table would remove
-// them all in the end. They are compared with a second table instead. It gets only the invalidations of
-// tags, and of URLs that a Bloom filter of the copies has. Each disk has this table in its header.
+// Nothing advances the marks of the copies on disks, so the floors in the memory's invalidation table would eventually
+// remove them all. Copies are compared with a second table instead. That table gets only the invalidations of tags, and
+// of URLs that appear in a Bloom filter of the copies. Each disk stores the table in its header.
 //
 // The maintenance sets the bits of a URL before it checks the object, and an invalidation reads them
 // after it has swapped the clock. So the check fails, or the invalidation finds the bits.
@@ -26,11 +26,11 @@ const (
 	bucketsPerPage   = diskSinceBuckets / diskSincePages
 )
 
-// label returns what the tables of a disk have about the URL of a record, so that a new memory can
-// rebuild the filter. It is never 0, the label of later slices.
+// label returns the value that a disk's tables store for a record's URL, from which a new memory can rebuild the Bloom
+// filter. It is never 0, because 0 marks the later slices of a body.
 func label(place uint64) uint32 { return uint32(place>>16) | 1 }
 
-// filterWords has a word of each of the two generations of the Bloom filter, see ageFilter.
+// filterWords holds one word from each of the two generations of the Bloom filter, see ageFilter.
 type filterWords [2]atomic.Uint64
 
 // filterBits returns the words of the Bloom filter for a label, and four bits in them.
@@ -96,11 +96,11 @@ func (s *Store) invalidateOnDisks(n Name, place, since uint64) {
 	raiseWord(&s.header.diskClock, since)
 }
 
-// diskMark returns the mark for the copy of a valid object. It is not after the last time in the table of
-// the disks, at which the clock of a new memory begins.
+// diskMark returns the mark for the copy of a valid object. It is capped at the latest time in the disks' invalidation
+// table, because a new memory's clock starts there.
 func (s *Store) diskMark(o Object) uint64 { return min(o.r.mark.Load(), s.header.diskClock.Load()) }
 
-// pageSet has a bit for each page of the table of the disks.
+// pageSet has one bit for each page of the disks' invalidation table.
 type pageSet [diskSincePages / 64]atomic.Uint64
 
 func (p *pageSet) fill() {
@@ -118,8 +118,8 @@ func (p *pageSet) empty() bool {
 	return true
 }
 
-// writeInvalidations writes the changed pages of the table, and reports whether the disk has them all. A
-// lock prevents that a process replaces a page by an older version.
+// writeInvalidations writes the changed pages of the table, and reports whether the disk now has them all. A lock keeps
+// other processes from overwriting a page with an older version.
 func (d *disk) writeInvalidations() bool {
 	lock := lockDiskTables + int(d.number)
 	if !d.awaitLock(lock) {

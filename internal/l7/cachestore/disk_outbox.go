@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// A node that is down keeps its copies on disks, so the names that it lacks have to outlive the memory of
-// this node too. Each process writes the outbox to the disks when it exits, and a new memory takes it
-// from there. An older one, after a crash, only repeats invalidations.
+// A node that is down keeps its copies on disk, so the invalidations that it has missed must outlive this node's memory
+// too. Each process writes the outbox to the disks when it exits, and a new memory loads it from there. After a crash
+// the saved outbox may be out of date, which only repeats invalidations.
 
 const (
 	// The saved outbox has a checksum, the number of names, the peers, and the last savedNames names.
@@ -22,7 +22,7 @@ const (
 	_ = uint(cachedisk.HeaderSize - cachedisk.Unit - outboxPlace - savedRing - savedNames*8) // it fits into the header
 )
 
-// savedOutbox is an outbox as a disk has it. It is nil if there is none.
+// savedOutbox is an outbox in its on-disk format, or nil if there is none.
 type savedOutbox []byte
 
 func (o savedOutbox) announced() uint64 {
@@ -102,8 +102,9 @@ func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 	return nil
 }
 
-// restore returns the ring with the saved names. If older ones are missing, it advances the numbers in o by
-// a lap, except those of the nodes that lack such names. Unconfirmed then reports them as lost.
+// restore returns the ring with the saved names. If older names were not saved, it advances the counters in o by one
+// lap of the ring, except for nodes that still need those names. Unconfirmed then reports the names as lost for these
+// nodes.
 func (o savedOutbox) restore() (ring []byte) {
 	ring, names := make([]byte, outboxSize*8), o[savedRing:]
 	first := o.announced() - uint64(len(names)/8)

@@ -22,20 +22,19 @@ import (
 type diskHeader struct {
 	magic  uint64
 	layout uint64
-	seed   siphash.Key // of the hashes
-	file   uint64      // random
+	seed   siphash.Key // seed of all hashes
+	file   uint64      // random ID of this file
 	memory uint64      // format.first of the memory that writes here
 }
 
 const (
-	diskLayout  = 2 // of diskHeader, the ring and the copies
+	diskLayout  = 2 // layout version of diskHeader, the ring and the copies
 	ordersPlace = 4096
 	orderSize   = int64(unsafe.Sizeof(order{}))
 )
 
-// startWait bounds how long a process waits for the disks if it creates the memory. The supervisor has
-// just opened them, so the kernel has the headers in memory. A disk that is later begins empty. Tests
-// wait longer.
+// startWait limits how long the process that creates the memory waits for the disks. The supervisor has just opened
+// them, so their headers are in the page cache. A disk that responds later starts empty. Tests wait longer.
 var startWait = 2 * time.Second
 
 func (h *diskHeader) bytes() []byte {
@@ -47,7 +46,7 @@ func (h *diskHeader) valid() bool { return h.magic == magic && h.layout == diskL
 // inherited is what a new memory takes from a disk.
 type inherited struct {
 	seed   siphash.Key
-	last   uint64 // order
+	last   uint64 // number of the last purge order
 	orders []order
 	since  sinceTable
 	outbox savedOutbox
@@ -133,8 +132,8 @@ func readInherited(f cachedisk.File) *inherited {
 	return in
 }
 
-// adopt makes the file belong to this memory and returns its number. A file with another seed
-// begins empty: it gets a new number, and its tables have the old one.
+// adopt makes the file belong to this memory and returns its ID. A file with a different seed starts empty, because it
+// gets a new ID and its tables still carry the old one.
 func (d *disk) adopt() (file uint64, err error) {
 	var h diskHeader
 	if err := d.ReadHeader(h.bytes(), 0); err != nil {
@@ -170,7 +169,8 @@ func (d *disk) record() {
 
 // writeOrders reports whether the disk has all orders and invalidations.
 func (d *disk) writeOrders() bool {
-	// After an upgrade with another size of the memory, draining workers have the old one.
+	// After an upgrade that resized the memory, draining workers still use the old memory, which no longer owns the
+	// disk.
 	var h diskHeader
 	if d.ReadHeader(h.bytes(), 0) != nil {
 		return false
@@ -192,8 +192,8 @@ func (d *disk) writeOrders() bool {
 	}
 }
 
-// unrecorded returns a copy of the orders from+1 to last, which the disk lacks. They end with the
-// ring, so there may be more.
+// unrecorded returns a copy of the orders from+1 to last, which the disk lacks. It stops where the ring wraps around,
+// so more orders may remain.
 func (d *disk) unrecorded() (from, last uint64, orders []byte) {
 	d.s.use(func() {
 		from, last = d.shared.recorded.Load(), d.s.header.clock.Load()
@@ -241,7 +241,8 @@ func (s *Store) Flush() {
 	flushing.Wait()
 }
 
-// flush does not depend on lags, which is false while the last pages are being written.
+// flush writes everything and waits for it. It does not consult lags, which is already false while the last pages are
+// being written.
 func (d *disk) flush(ctx context.Context) {
 	written := make(chan struct{})
 	for !d.Queue(func() { d.writeAtExit(); close(written) }) {

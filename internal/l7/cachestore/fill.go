@@ -30,30 +30,30 @@ const (
 
 // Meta is the part of a response's head that the store reads.
 type Meta struct {
-	Length  int64     // of the body; -1: unknown
+	Length  int64     // body length; -1 if unknown
 	Expires time.Time // the end of the freshness
 	Tags    []uint64  // from Store.Tag; at most 4096
 }
 
-// Fill is the fetch of an object that this process won. Its methods belong to the goroutine of
-// the writer. One call of End, Keep, Refuse or Break ends it, and the caller forgets it, because
-// the writer uses it again. If the process dies instead, the object is broken.
+// Fill is this process's exclusive right to fetch and store an object. Call its methods only from the writer's
+// goroutine. One call of End, Keep, Refuse or Break ends it, after which the caller must drop it, because the writer
+// reuses it. If the process dies first, the object is broken.
 type Fill struct {
 	w       *Writer
 	hash    uint64
 	key     []byte
-	at      *atomic.Uint64 // the place in the index; nil before the head of a refresh
-	entry   entry          // at this place: the claim, then the record
+	at      *atomic.Uint64 // the index slot; nil until a refresh stores its head
+	entry   entry          // the slot's value: first the claim, then the record
 	born    uint64         // the last purge order when the fetch started
-	mark    uint64         // the clock of the invalidations when the fetch started
+	mark    uint64         // the invalidation clock when the fetch started
 	started time.Time
-	old     Object // that a refresh replaces
+	old     Object // the object that a refresh replaces
 
 	copied bool  // see Copied
-	length int64 // of the body as announced; -1: unknown
-	size   int64 // of the body so far
+	length int64 // announced body length; -1 if unknown
+	size   int64 // body bytes stored so far
 	head   part  // its segment stays open until the end, so that its size can grow
-	last   part  // a later slice that is written now
+	last   part  // the later slice being written
 
 	restores bool // the object comes from a disk
 
@@ -61,10 +61,9 @@ type Fill struct {
 	followers map[*Follower]struct{}
 }
 
-// Begin starts the fetch of a key that Find did not find. Of all processes, one gets the Fill.
-// The others get the state that they have to act on, for example Fetching. Refused without a
-// response in the index means that the key cannot be stored: it is longer than 64 KiB, or its
-// bucket is full of other fetches.
+// Begin starts the fetch of a key that Find did not find. Only one caller across all processes gets the Fill. The
+// others get the state to act on, for example Fetching. Refused may also mean that the key cannot be stored, because it
+// is longer than 64 KiB or its bucket is full of other fetches.
 func (w *Writer) Begin(key []byte, now time.Time) (*Fill, State) {
 	s := w.s
 	if len(key) > maxKey {
@@ -82,9 +81,9 @@ func (w *Writer) Begin(key []byte, now time.Time) (*Fill, State) {
 	return f, Missing
 }
 
-// Refresh starts another fetch of a whole object. Of all processes, one gets the Fill; the
-// others get nil. Find returns the old object until the fetch has stored another. The Fill
-// takes over the pin of o; after nil the caller still has to release it.
+// Refresh starts another fetch of a whole object. Only one caller across all processes gets the Fill, and the others
+// get nil. Find returns the old object until the fetch has stored a new one. The Fill takes over the pin on o. If the
+// result is nil, the caller must still release o.
 func (w *Writer) Refresh(o Object, now time.Time) *Fill {
 	s := w.s
 	owner := o.r.refresher.Load()
@@ -142,7 +141,7 @@ func (f *Fill) Keep(head []byte, m Meta) (Object, error) {
 	return f.complete(b, head, m, body)
 }
 
-// complete stores an object that changes no more.
+// complete stores an object that is already final, and ends the Fill.
 func (f *Fill) complete(b blank, head []byte, m Meta, body []byte) (Object, error) {
 	if err := f.store(b, head, m, body); err != nil {
 		f.Break()
@@ -249,7 +248,7 @@ func (f *Fill) Continues(other *Fill) {
 	f.born, f.mark = min(f.born, other.born), min(f.mark, other.mark)
 }
 
-// hits returns the hits of a new entry of the object, see vacancy.
+// hits returns the initial hit count for the object's new index entry, see vacancy.
 func (f *Fill) hits(evictedBefore uint64) uint64 {
 	if f.copied {
 		return 0
@@ -345,7 +344,7 @@ func (f *Fill) advance(n int) {
 	p.written += int64(n)
 	p.r.size.Store(p.written)
 	f.size += int64(n)
-	f.head.r.size.Store(f.size) // after that of the slice, because it leads readers there
+	f.head.r.size.Store(f.size) // after the slice's size, because this size leads readers to the slice
 }
 
 // End completes the object. It reports false, and the object is broken, if the body is shorter
@@ -389,7 +388,7 @@ func (f *Fill) Break() {
 func (f *Fill) close(state State) {
 	f.endSlice()
 	if f.head.s != nil {
-		f.head.r.state.Store(uint64(state)) // behind the final size
+		f.head.r.state.Store(uint64(state)) // after the final size was stored
 		f.w.finish(&f.head)
 		f.head = part{}
 	}

@@ -41,8 +41,8 @@ func (s *Store) find(lane uint8, key []byte, now time.Time, count bool) (Object,
 	return Object{}, other
 }
 
-// resolve returns the state of the key by an entry with its tag: Missing if the entry belongs
-// to another key or is void. A returned object is pinned.
+// resolve returns the state of key according to an entry whose tag matches. The state is Missing if the entry belongs
+// to another key or is no longer valid. A returned object is pinned.
 func (s *Store) resolve(lane uint8, at *atomic.Uint64, e entry, hash uint64, key []byte, now time.Time) (State, Object) {
 	for range 8 { // the maintenance or a writer may replace the record meanwhile
 		switch e.kind() {
@@ -84,8 +84,8 @@ func (s *Store) resolve(lane uint8, at *atomic.Uint64, e entry, hash uint64, key
 	return Missing, Object{}
 }
 
-// pin returns the record that an entry refers to and keeps its segment: steps R2 and R3 of
-// index.go. changed: the entry is another one now.
+// pin returns the record that an entry refers to, and keeps its segment from being reused (steps R2 and R3 in
+// index.go). changed reports that the entry has been replaced in the meantime.
 func (s *Store) pin(lane uint8, at *atomic.Uint64, e entry) (o Object, valid, changed bool) {
 	segment := e.segment()
 	if int(segment) >= len(s.segments) {

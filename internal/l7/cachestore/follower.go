@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// fetches are the fetches of this process, by the hash of their key. Requests that wait or read
-// along are notified. Requests of other processes look at the object by a timer instead.
+// fetches indexes this process's running fetches by key hash, so that requests that wait for them or read along can be
+// notified. Requests in other processes poll the object instead.
 type fetches struct {
 	mu     sync.Mutex // also guards Fill.followers; held for a few instructions
 	byHash map[uint64]*Fill
@@ -18,10 +18,10 @@ type Follower struct {
 	changed func()
 }
 
-// Follow calls changed after each progress of the fetch of a key: the head, more bytes and the
-// end. It is called on the goroutine of the fetch, so it only posts to a loop and does not call
-// the store. Follow returns nil if this process does not fetch the key. In each case the caller
-// calls Find afterwards, to see the progress of the time before.
+// Follow arranges for changed to be called whenever the fetch of key makes progress: at the head, at more bytes and at
+// the end. changed runs on the fetch's goroutine, so it should only post to a loop and must not call the store. Follow
+// returns nil if this process is not fetching the key. Either way, call Find afterwards to catch up on earlier
+// progress.
 func (s *Store) Follow(key []byte, changed func()) *Follower {
 	t := &s.fetches
 	t.mu.Lock()
@@ -39,8 +39,8 @@ func (s *Store) Follow(key []byte, changed func()) *Follower {
 	return l
 }
 
-// Progress is how far the fetch of a key is. Two equal values mean that a fetch that runs has made no
-// progress.
+// Progress describes how far the fetch of a key has got. If two values are equal, a running fetch made no progress
+// between them.
 type Progress struct {
 	state   State
 	version uint64
@@ -81,7 +81,7 @@ func (t *fetches) add(f *Fill) {
 	t.byHash[f.hash] = f
 }
 
-// remove ends the following of a fetch. A later fetch of the same key stays.
+// remove unregisters a fetch, unless a later fetch of the same key has replaced it.
 func (t *fetches) remove(f *Fill) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

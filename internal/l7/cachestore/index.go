@@ -57,7 +57,7 @@ type kind uint64
 const (
 	kindEmpty     kind = iota
 	kindGhost          // a record of this tag was evicted from here; the place is free
-	kindDisk           // a disk has a record of this tag; place: disk (3 bits) and unit (32 bits)
+	kindDisk           // a disk holds a record with this tag; place: disk (3 bits) and unit (32 bits)
 	kindTentative      // a claim that others may still cancel; place: a number that no other has
 	kindClaimed        // the owner fetches the object; place: owner
 	kindRefused        // responses of this key are not stored; place: the end and the reason, see refusedPlace
@@ -87,10 +87,10 @@ func (e entry) withHits(n uint64) entry { return e&^(maxHits<<hitShift) | entry(
 
 func (e entry) hasTag(hash uint64) bool { return uint64(e>>tagShift)&(1<<24-1) == hash&(1<<24-1) }
 
-// matches reports whether the memory may have, fetch or refuse a key with this hash.
+// matches reports whether the entry may be a record, a claim or a refusal for a key with this hash.
 func (e entry) matches(hash uint64) bool { return e.hasTag(hash) && e.kind() > kindDisk }
 
-// same ignores the hits, which any reader may increase.
+// same reports whether two entries are equal apart from their hits, which any reader may increase.
 func (e entry) same(other entry) bool { return e.withHits(0) == other.withHits(0) }
 
 func (s *Store) bucket(hash uint64) *bucket {
@@ -98,8 +98,8 @@ func (s *Store) bucket(hash uint64) *bucket {
 	return &s.index[n]
 }
 
-// replace changes an entry whatever its hits become meanwhile. It reports false if the entry
-// is another one now.
+// replace swaps old for with, ignoring concurrent changes to the hits. It reports false if the slot now holds a
+// different entry.
 func replace(at *atomic.Uint64, old, with entry) bool {
 	for {
 		now := entry(at.Load())
@@ -145,8 +145,8 @@ func (s *Store) refuses(e entry, now time.Time) bool {
 // to turn it. If that is a claim, it withdraws. An entry never moves inside its bucket, so
 // neither overlooks the other.
 //
-// Claims compare tags, not keys: with a probability of 2^-24 a request waits for the fetch of
-// another key, does not find its object and begins then.
+// Claims compare tags, not keys. With a probability of 2^-24, a request therefore waits for the fetch of another key,
+// does not find its object, and only then starts its own fetch.
 func (s *Store) claim(hash uint64, key []byte, now time.Time) (*atomic.Uint64, entry, State) {
 	b := s.bucket(hash)
 	for range 8 { // two claimers can cancel each other
@@ -177,8 +177,8 @@ func (s *Store) claim(hash uint64, key []byte, now time.Time) (*atomic.Uint64, e
 // entry was canceled could mistake the entry of another for its own.
 func (s *Store) claimNumber() uint64 { return ownerOf(s.process, s.claims.Add(1)) }
 
-// occupied returns the state of the key in its bucket. With own, the place of the caller's
-// tentative entry, it cancels the tentative entries of others.
+// occupied returns the state of the key in its bucket. If own is not nil, it is the slot of the caller's tentative
+// entry, and occupied also cancels other claimers' tentative entries.
 func (s *Store) occupied(b *bucket, own *atomic.Uint64, hash uint64, key []byte, now time.Time) State {
 	for i := range b {
 		at := &b[i]
@@ -203,9 +203,9 @@ func (s *Store) occupied(b *bucket, own *atomic.Uint64, hash uint64, key []byte,
 	return Missing
 }
 
-// vacancy selects the place for a new entry: a free one, else that of the record with the
-// fewest hits. The hits are 1 if a record of the same tag was evicted from the bucket, or is on
-// a disk: the object is asked for again.
+// vacancy selects the slot for a new entry: a free one, or else the one whose record has the fewest hits. It returns
+// hits = 1 if a record with the same tag was evicted from the bucket or is on a disk, because the object is then being
+// requested again.
 func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint64, old entry, hits uint64) {
 	best := 100
 	for i := range b {
@@ -247,7 +247,7 @@ func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint6
 	return at, old, hits
 }
 
-// costDisk is the price of the place of a record on a disk. Only free places are cheaper.
+// costDisk is the cost of taking the slot of a record on a disk. Only free slots are cheaper.
 const costDisk = 2
 
 // insert publishes a record whose key no other process can store now.

@@ -10,10 +10,10 @@ import (
 
 // # Invalidations
 //
-// Any client can cause an invalidation by a POST, so it neither waits, nor fails, nor takes a place
-// among the purge orders. It writes a time into a table of a fixed size: "invalid since". Each record
-// has a mark, the clock at the start of its fetch or at its last check. It is invalid if the table has
-// a later time for its URL or for one of its tags.
+// Any client can cause an invalidation with a POST, so an invalidation must not wait, fail, or use up a slot in the
+// ring of purge orders. Instead it writes an "invalid since" time into a fixed-size table. Each record has a mark,
+// which is the clock value when its fetch started or it was last checked. The record is invalid if the table holds a
+// later time for its URL or for one of its tags.
 //
 //	invalidation                                 check
 //	I1 load the clock, select a later time       C1 load the clock; done if it equals the mark
@@ -29,7 +29,7 @@ const nameBits = 56
 
 // URLName returns the name of the URL with which a key begins.
 func URLName(key []byte) Name {
-	return Name(siphash.Key{}.Sum(urlOf(key))>>(64-nameBits) | 1<<32) // no name of a tag
+	return Name(siphash.Key{}.Sum(urlOf(key))>>(64-nameBits) | 1<<32) // bit 32 distinguishes it from tag names
 }
 
 // TagName returns the name of a tag. It has only 32 bits, because it is a part of Store.Tag.
@@ -44,7 +44,7 @@ func (s *Store) place(n Name) uint64 {
 	return s.header.seed.Sum(text[:])
 }
 
-// The times of invalidations count 16 us since 1970. They increase also if the clock of the host does not.
+// Invalidation times are in ticks of 16 us since 1970. They keep increasing even if the host's clock does not.
 const (
 	tickShift = 14
 	timeBits  = 48
@@ -56,7 +56,7 @@ func ticks(t time.Time) uint64 { return uint64(max(t.UnixNano(), 0)) >> tickShif
 // sinceBucket is a cache line of a sinceTable. An entry has the upper 16 bits of a place, and a time.
 type sinceBucket struct {
 	entries [7]atomic.Uint64
-	floor   atomic.Uint64 // the latest time of a preempted entry; it applies to all names of the bucket
+	floor   atomic.Uint64 // the latest time among overwritten entries; applies to all names in the bucket
 }
 
 // sinceTable has the time of the last invalidation of each name. It may return a later time than the
@@ -66,14 +66,14 @@ type sinceTable []sinceBucket
 const (
 	sinceBuckets = 1 << 16 // 4 MiB
 
-	// sweepAfter is the number of invalidations after which the maintenance advances the marks of all
-	// records in memory. So many overflow one bucket in 16 million, so that floors rarely remove a record.
+	// sweepAfter is the number of invalidations after which the maintenance advances the marks of all records in
+	// memory. That many invalidations overflow only one bucket in 16 million, so floors rarely remove a record.
 	sweepAfter = sinceBuckets / 2
 )
 
 func (t sinceTable) bucket(place uint64) *sinceBucket { return &t[place%uint64(len(t))] }
 
-// raise records a time for a place. It preempts the oldest entry if the place has none.
+// raise records a time for a place. If the place has no entry yet, it overwrites the oldest one.
 func (b *sinceBucket) raise(place, since uint64) {
 	entry := place&^timeMask | since
 	for {
@@ -103,7 +103,7 @@ func (b *sinceBucket) vacancy(place uint64) (at *atomic.Uint64, old uint64) {
 	return at, old
 }
 
-// exact returns the time in the entry of a place; 0: it has none.
+// exact returns the time recorded for a place, or 0 if it has no entry.
 func (b *sinceBucket) exact(place uint64) (since uint64) {
 	for i := range b.entries {
 		if e := b.entries[i].Load(); (e^place)>>timeBits == 0 {
@@ -141,7 +141,7 @@ func (s *Store) Invalidate(n Name) {
 	}
 }
 
-// InvalidatedAt returns a number that changes with each invalidation of the URL of a key; 0: there was none.
+// InvalidatedAt returns a number that changes whenever the key's URL is invalidated, or 0 if it never was.
 func (s *Store) InvalidatedAt(key []byte) uint64 {
 	if s.header.invalidClock.Load() == 0 {
 		return 0
@@ -166,7 +166,7 @@ func (s *Store) invalidated(o Object) bool {
 // lastInvalidation returns the latest time that read finds in a table for the URL and the tags of an object.
 func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) uint64, key, tags []byte) uint64 {
 	if len(urlOf(key)) == 0 {
-		return 0 // a later slice: readers find it by its object only
+		return 0 // a later slice, which readers reach only through its object
 	}
 	place := s.place(URLName(key))
 	since := read(t.bucket(place), place)
@@ -181,7 +181,7 @@ func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) u
 // would reject all old objects of other nodes.
 func (s *Store) invalidatedSince(t time.Time, key, tags []byte) bool {
 	since := s.lastInvalidation(s.since, (*sinceBucket).exact, key, tags)
-	if s.HasDisks() { // which have the invalidations of earlier memories
+	if s.HasDisks() { // the disks also know invalidations from earlier memories
 		since = max(since, s.lastInvalidation(s.diskSince, (*sinceBucket).exact, key, tags))
 	}
 	return since > ticks(t)

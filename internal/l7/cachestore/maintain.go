@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The maintenance keeps segments ready for the writers, ends what dead processes left behind
-// and finishes purge orders. Each process has a goroutine for it, and a lock of the kernel lets
-// one of them work at a time. The event loops never evict and never wait.
+// The maintenance keeps segments ready for the writers, cleans up after dead processes and finishes purge orders. Each
+// process runs a goroutine for it, and a file lock lets only one of them work at a time. The event loops never evict
+// and never wait.
 
 // maintenancePeriod bounds how long the fetch of a killed process blocks other requests.
 const maintenancePeriod = 100 * time.Millisecond
@@ -36,7 +36,7 @@ func (s *Store) runMaintenance() {
 				s.maintain()
 			}
 		case <-s.wake:
-			// A process that is at work may have looked before there was a need.
+			// Retry, because the process that holds the lock may have checked before the need arose.
 			for tries := 0; tries < 100 && !s.maintain(); tries++ {
 				time.Sleep(time.Millisecond)
 			}
@@ -89,13 +89,13 @@ func (s *Store) prepare() (short bool) {
 	return false
 }
 
-// stock is what one look at the table of segments finds.
+// stock is the result of one scan of the segment table.
 type stock struct {
 	ready            int
 	punched          []uint32 // not more than the reserve needs
 	newcomers, main  []aged   // the oldest ones, oldest first
 	newcomerN, mainN int
-	more             bool // segments were evicted, so that the next look finds others
+	more             bool // segments were evicted, so the next scan will find new candidates
 }
 
 type aged struct {
@@ -103,7 +103,7 @@ type aged struct {
 	segment uint32
 }
 
-// takeStock also continues the work of a maintenance that was killed.
+// takeStock scans the segment table. It also finishes the work of a maintenance process that was killed.
 func (s *Store) takeStock() *stock {
 	t := &stock{}
 	hinted := map[uint64]bool{}
@@ -270,8 +270,8 @@ func (s *Store) populate(segment uint32) bool {
 	return true
 }
 
-// hugePageRetry is how long the cache uses small pages after the kernel had no huge one. It may have
-// searched and moved pages for milliseconds.
+// hugePageRetry is how long the cache uses small pages after the kernel failed to supply a huge page. Each such attempt
+// may spend milliseconds searching and moving pages.
 const hugePageRetry = 10 * time.Second
 
 // populateHuge allocates one huge page, whatever shmem_enabled is. This takes a quarter of the time of

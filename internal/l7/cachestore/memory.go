@@ -1,9 +1,9 @@
-// Package cachestore lets all worker processes of a node share one HTTP cache, and keeps it when they crash or are
-// upgraded. The cache is one sealed memfd of a fixed size that all of them map. Any worker reads it without a lock
-// and writes it by compare-and-swap, so a worker that is killed at any instruction leaves nothing locked and no wrong
-// byte. The memory lives as long as one process has it open.
+// Package cachestore lets all worker processes of a node share one HTTP cache, which survives their crashes and
+// upgrades. The cache is one sealed, fixed-size memfd that all of them map. Workers read it without locks and write it
+// by compare-and-swap, so a worker that is killed at any instruction leaves nothing locked or corrupt. The memory lives
+// as long as any process has it open.
 //
-// The package knows keys, heads and bodies as bytes. HTTP is the caller's part.
+// The package treats keys, heads and bodies as opaque bytes, and leaves HTTP to the caller.
 //
 // A reader begins at Store.Find, a fetch at Writer.Begin, the eviction at Store.maintain. Disks
 // extend the memory, see disk.go.
@@ -41,8 +41,8 @@ const (
 
 	magic = cachedisk.Magic
 
-	// Layout increases with each change of the structures below. Processes with different
-	// layouts cannot share a memory. The heads of the caller count as well.
+	// Layout must be incremented whenever the structures below change, or the caller's encoding of heads does.
+	// Processes with different layouts cannot share a memory.
 	Layout = 5
 
 	maxProcesses  = 1024
@@ -55,11 +55,12 @@ const (
 // format identifies a memory. The first process that opens it writes the format, and nothing
 // changes it later.
 type format struct {
-	magic   uint64 // written last; 0: the memory is new
+	magic   uint64 // written last; 0 means that the memory is new
 	layout  uint64
-	seed    siphash.Key // of all hashes
+	seed    siphash.Key // seed of all hashes
 	created int64       // Unix time in seconds
-	first   uint64      // the versions of objects begin here, because disks have those of earlier memories
+	// first is the base of object versions. It is random, because disks hold versions from earlier memories.
+	first uint64
 }
 
 // header is the first page of the memory.
@@ -73,23 +74,23 @@ type header struct {
 	swept    atomic.Uint64 // all records are checked against the orders up to this one
 
 	invalidClock       atomic.Uint64 // the time of the last invalidation, see invalidate.go
-	invalidations      atomic.Uint64 // their number
-	sweptInvalidations atomic.Uint64 // their number when the last sweep began
-	diskClock          atomic.Uint64 // the latest time in the table of the disks
-	generation         atomic.Uint64 // of the Bloom filter of the URLs on disks
-	announced          atomic.Uint64 // the number of names that the outbox got
+	invalidations      atomic.Uint64 // total number of invalidations
+	sweptInvalidations atomic.Uint64 // value of invalidations when the last sweep began
+	diskClock          atomic.Uint64 // the latest time in the disks' invalidation table
+	generation         atomic.Uint64 // current generation of the Bloom filter of URLs on disks
+	announced          atomic.Uint64 // number of names ever added to the outbox
 
 	maintained atomic.Int64 // the end of the last maintenance, Unix time in nanoseconds
 
-	sweepTarget atomic.Uint64 // the order at which the running sweep began, plus one; 0: none runs
+	sweepTarget atomic.Uint64 // the purge order at which the running sweep began, plus one; 0 if none is running
 	sweepNext   atomic.Uint64 // the next segment of the running sweep
 
 	evictedObjects atomic.Uint64
 	evictedBytes   atomic.Uint64
 	copiedBytes    atomic.Uint64
-	refused        atomic.Uint64 // responses without a free segment
+	refused        atomic.Uint64 // responses for which no segment was free
 
-	ready [readySegments]atomic.Uint64 // segments that are probably ready, plus one; 0: none
+	ready [readySegments]atomic.Uint64 // numbers of probably ready segments, plus one; 0 marks an unused slot
 
 	disks [MaxDisks]diskState
 	saved atomic.Uint64 // selects the segment whose records are copied to a disk next
@@ -131,13 +132,13 @@ func arrange(size int64) parts {
 
 func roundUp(n, unit int64) int64 { return (n + unit - 1) / unit * unit }
 
-// Store is the handle of one process. Its methods may be called from any goroutine. Find and
-// the methods of Object never block, lock or enter the kernel.
+// Store is one process's handle on the shared memory. Its methods may be called from any goroutine. Find and the
+// methods of Object never block, lock or enter the kernel.
 type Store struct {
-	file    *os.File // has its own open file description, because locks belong to that
+	file    *os.File // a separate open file description, because OFD locks belong to it
 	fd      int
 	mapping unsafe.Pointer // including the bytes that align the memory
-	length  uintptr        // of mapping
+	length  uintptr        // size of mapping in bytes
 
 	memory    []byte
 	parts     parts
@@ -145,8 +146,8 @@ type Store struct {
 	processes []process
 	orders    []order
 	segments  []atomic.Uint64 // see segment.go
-	sent      []atomic.Uint32 // 1: sockets may refer to pages of the segment
-	kept      []lease         // during which the segment is not evicted, see readers.go
+	sent      []atomic.Uint32 // 1 if sockets may still refer to the segment's pages
+	kept      []lease         // leases that protect each segment from eviction, see readers.go
 	index     []bucket
 
 	since      sinceTable      // see invalidate.go
@@ -160,7 +161,7 @@ type Store struct {
 	lanes   []lane // the first one is the entry of this process
 
 	claims  atomic.Uint64 // see claimNumber
-	copier  *Writer       // of the maintenance
+	copier  *Writer       // used by the maintenance to copy records
 	wake    chan struct{}
 	stop    chan struct{}
 	stopped sync.WaitGroup
@@ -171,9 +172,9 @@ type Store struct {
 	disks  []*disk
 	mapped sync.RWMutex // read-locked while a goroutine of a disk uses the memory
 	closed bool         // guarded by mapped
-	saved  time.Time    // of the maintenance: when it copied records to disks
+	saved  time.Time    // when the maintenance last copied records to disks
 
-	noHugePage time.Time // of the maintenance: when the kernel last had no huge page
+	noHugePage time.Time // when the maintenance last failed to get a huge page
 }
 
 // Create returns a new memory that stores up to size bytes, index included. Processes share it
@@ -297,8 +298,8 @@ func (s *Store) mapMemory(disks []Disk) error {
 	return nil
 }
 
-// checkFormat compares the format with that of this program. It writes that of a new memory,
-// under a lock, because several processes may open it at once.
+// checkFormat checks that the memory has the format that this binary expects. If the memory is new, it writes the
+// format under a lock, because several processes may open it at once.
 func (s *Store) checkFormat(disks []Disk) error {
 	info, err := s.file.Stat()
 	if err != nil {
@@ -339,7 +340,8 @@ func readFormat(f *os.File) (have format, err error) {
 	return have, nil
 }
 
-// writeFormat writes the magic last, so that a killed process leaves a new memory.
+// writeFormat initialises a new memory. It writes the magic last, so the memory still counts as new if the process is
+// killed halfway.
 func (s *Store) writeFormat(disks []Disk) error {
 	f := s.file
 	have, err := readFormat(f)

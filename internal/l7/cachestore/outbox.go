@@ -2,22 +2,22 @@ package cachestore
 
 import "sync/atomic"
 
-// The outbox is a ring with the names that this node has invalidated, for the other nodes. The memory
-// also has the number up to which each of them has confirmed the names. So any worker can continue what
-// another one has begun.
+// The outbox is a ring of the names that this node has invalidated and must send to the other nodes. The shared memory
+// also records how far each node has confirmed the names, so any worker can continue what another one has begun.
 
 const (
 	outboxSize = 1 << 18 // 2 MiB
 	maxPeers   = 1024
 )
 
-// peer is what another node has confirmed.
+// peer records how many names another node has confirmed.
 type peer struct {
-	id        atomic.Uint64 // 0: unused
+	id        atomic.Uint64 // hash of the node's name; 0 if unused
 	confirmed atomic.Uint64
 }
 
-// lap returns the upper bits of the entry with a number, which tell it from the entry that it replaces.
+// lap returns the upper bits for the entry with this number. They distinguish it from the previous lap's entry in the
+// same slot.
 func lap(number uint64) uint64 { return (number/outboxSize + 1) << nameBits }
 
 const nameMask = 1<<nameBits - 1
@@ -29,7 +29,7 @@ func (s *Store) Announce(n Name) uint64 {
 		number := count.Load()
 		at := &s.outbox[number%outboxSize]
 		old := at.Load()
-		// The entry comes first, and any process counts it, so a killed one leaves no gap.
+		// Write the entry before counting it. Any process may count it, so a killed process leaves no gap.
 		taken := old&^nameMask == lap(number)
 		won := !taken && count.Load() == number && at.CompareAndSwap(old, lap(number)|uint64(n))
 		if taken || won {

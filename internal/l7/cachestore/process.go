@@ -11,14 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is the entry of one process in the memory. The process holds a lock of the kernel
-// on the byte of the file whose offset is the entry's number (F_OFD_SETLK). The kernel
-// releases it after the last thread has stopped, however the process ends. Another process that
-// then gets the lock knows that the entry is abandoned. The data path neither takes nor tests
+// process is one process's entry in the shared memory. The process holds a file lock (F_OFD_SETLK) on the byte whose
+// offset is the entry's number. The kernel releases that lock once the last thread has stopped, however the process
+// ends. Another process that then gets the lock knows that the entry is abandoned. The data path never takes or tests
 // locks.
 type process struct {
-	used atomic.Uint64 // 1: its pins count
-	life atomic.Uint64 // increases when the entry is abandoned; this ends all it owned
+	used atomic.Uint64 // 1 if the entry's pins are in effect
+	life atomic.Uint64 // incremented when the entry is abandoned, which voids all that it owned
 	pid  atomic.Uint64 // for operators
 	_    [40]byte
 }
@@ -56,8 +55,8 @@ func (s *Store) join() error {
 	return fmt.Errorf("open the cache memory: %w: all %d entries for processes are used", errors.ErrUnsupported, maxProcesses)
 }
 
-// A lane is an entry in which a process counts pins. With one lane per thread, a hit writes no cache line that other
-// threads write. For other processes a lane is a process that only reads.
+// A lane is a process entry in which a thread counts its pins. With one lane per thread, a cache hit never writes a CPU
+// cache line that other threads write. To other processes, a lane looks like a process that only reads.
 type lane struct {
 	entry int
 	pins  []atomic.Uint32 // by segment
@@ -95,8 +94,8 @@ func (s *Store) leave() {
 	}
 }
 
-// bury ends all that an abandoned entry owned. The caller holds its lock. A process that is
-// killed in the middle leaves the lock to the next one, which repeats it.
+// bury releases everything that an abandoned entry owned. The caller holds the entry's lock. If the caller is killed
+// halfway, the next process to get the lock repeats the work.
 func (s *Store) bury(i int) {
 	p := &s.processes[i]
 	p.life.Add(1) // its claims, and the records that it was filling, are void from here on
@@ -135,8 +134,8 @@ func (s *Store) pinned(segment uint32) bool {
 	return false
 }
 
-// An owner is the number of a process's entry and the lower bits of its life. It fits into
-// the place of an index entry.
+// An owner ID combines the number of a process entry with the low lifeBits bits of its life counter. It fits into the
+// place field of an index entry.
 const lifeBits = 25
 
 func ownerOf(process int, life uint64) uint64 {

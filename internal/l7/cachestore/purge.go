@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// A purge order takes the next number of the clock and a place in a ring. Each object knows
-// the last order that it was checked against. A reader that finds newer orders compares them
-// first, so an order is effective when Purge returns, however many objects it concerns. The
-// maintenance checks all objects afterwards, which frees the ring for further orders.
+// A purge order gets the next number of the clock and a slot in a ring. Each object records the last order that it was
+// checked against. A reader that finds newer orders checks the object against them first, so an order takes effect as
+// soon as Purge returns, however many objects it affects. The maintenance checks all objects afterwards, which frees
+// the ring for further orders.
 //
 // An object is as old as the start of its fetch. An order therefore also removes the response
 // of a fetch that was under way.
@@ -25,7 +25,7 @@ const (
 	ScopeTag    Scope = iota + 1 // all objects with a tag
 	ScopeURL                     // all objects of a URL: each variant and pool
 	ScopePrefix                  // all objects whose URL begins with the text
-	ScopeHost                    // all objects of a host, by each scheme
+	ScopeHost                    // all objects of a host, with any scheme
 	ScopeAll
 )
 
@@ -36,17 +36,17 @@ type Purge struct {
 	Soft  bool   // the objects stay and are stale from now on
 }
 
-// order is a Purge in the memory.
+// order is a Purge as it is stored in the shared memory.
 type order struct {
-	kind atomic.Uint64 // Scope, from bit 8 on 1 for soft, from bit 16 on the length of the text
-	hash atomic.Uint64 // of the text
+	kind atomic.Uint64 // bits 0-7 hold the Scope, bit 8 the soft flag, and bits 16 and up the text length
+	hash atomic.Uint64 // hash of the text
 	time atomic.Int64  // Unix time in nanoseconds
 
 	number atomic.Uint64 // for disks, which have a copy of the ring
 }
 
-// maxUnswept is how many orders the objects in memory can be behind. Those on disks are checked
-// when they are read, so the ring is longer.
+// maxUnswept is how many orders may be waiting for the sweep of the objects in memory. The ring is longer than that,
+// because objects on disks are checked only when they are read.
 const maxUnswept = 4096
 
 // purgeWait is how long a purge waits for the maintenance while the ring is full.
@@ -57,7 +57,7 @@ const purgeWait = 5 * time.Second
 func (s *Store) Purge(ctx context.Context, p Purge) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, purgeWait)
 	defer cancel()
-	s.purging.Lock() // the lock of the kernel belongs to the process
+	s.purging.Lock() // the file lock does not exclude other goroutines of this process
 	defer s.purging.Unlock()
 	for !s.lock(lockPurge) {
 		if err := pause(ctx); err != nil {
@@ -95,8 +95,8 @@ func pause(ctx context.Context) error {
 	}
 }
 
-// Purges returns the number of the last order, and the number up to which the memory of the
-// purged objects is free for others.
+// Purges returns the number of the last order, and the number of the last order whose objects have been swept from
+// memory.
 func (s *Store) Purges() (last, finished uint64) {
 	return s.header.clock.Load(), s.header.swept.Load()
 }
@@ -118,7 +118,7 @@ func (s *Store) PurgedSince(since time.Time, key []byte, tags []uint64) bool {
 	return purged || expires != math.MaxInt64 || s.invalidatedSince(since, key, packed)
 }
 
-// orderBefore goes back from the number of an order to that of the last one before the given time.
+// orderBefore searches backwards from number, and returns the last order that was issued before t.
 func (s *Store) orderBefore(number uint64, t time.Time) uint64 {
 	for range ringSize - 1 { // after so many orders, an object counts as purged
 		if number == 0 || s.orders[number%ringSize].time.Load() < t.UnixNano() {
@@ -150,13 +150,13 @@ func (s *Store) purged(o Object) bool {
 	return false
 }
 
-// review compares an object with the orders since its last check. It returns the number of the
-// last order, and the time from which on a soft purge makes the object stale.
+// review checks an object against the orders after checked. It returns the number of the last order, the time at which
+// a soft purge made the object stale, and whether the object is purged.
 func (s *Store) review(checked uint64, key, tags []byte) (now uint64, expires int64, purged bool) {
 	clock, expires := s.header.clock.Load(), int64(math.MaxInt64)
 	url := urlOf(key)
 	if len(url) == 0 {
-		return checked, expires, false // a later slice: readers find it by its object only
+		return checked, expires, false // a later slice, which readers reach only through its object
 	}
 	if clock-checked > ringSize-2 {
 		return clock, expires, true // some orders are overwritten

@@ -12,7 +12,8 @@ import (
 // LeaseTime is how long MarkRead and Pause apply.
 const LeaseTime = time.Second
 
-// lease has the time of its last renewal, in leaseUnit, modulo 2^32. The two values below are no times.
+// lease holds the time of its last renewal, in leaseUnit, modulo 2^32. noLease and leaseClosed are special values, not
+// times.
 type lease struct{ atomic.Uint32 }
 
 const (
@@ -45,11 +46,11 @@ func (o Object) MarkRead(now time.Time) bool {
 	}
 }
 
-// Read reports whether MarkRead applies to the object. It is false before Head.
+// Read reports whether a MarkRead lease on the object is still valid. It is false before Head.
 func (f *Fill) Read(now time.Time) bool { return f.head.s != nil && isValid(f.head.r.read.Load(), now) }
 
-// Abandon rejects further readers, so that Break cuts off none. It reports false, and changes
-// nothing, if MarkRead applies.
+// Abandon rejects further readers, so that Break will not cut any off. It reports false, and changes nothing, while a
+// MarkRead lease is valid.
 func (f *Fill) Abandon(now time.Time) bool {
 	old := f.head.r.read.Load()
 	return !isValid(old, now) && f.head.r.read.CompareAndSwap(old, leaseClosed)
@@ -70,7 +71,7 @@ func (o Object) Lead() int64 { return o.r.lead.Load() }
 // waits for a paused fetch. It applies until Resume, at most for LeaseTime.
 func (o Object) Pause(now time.Time) { o.r.paused.Store(leaseAt(now)) }
 
-// Resume ends Pause, also that of other readers.
+// Resume ends a Pause, even one that another reader requested.
 func (o Object) Resume() { o.r.paused.Store(noLease) }
 
 // Paused reports whether Pause applies. It is false before Head.
@@ -108,7 +109,7 @@ func (p Slice) Segment() int { return int(p.segment) }
 // Segment returns the number of the pinned segment, which is below Store.Segments.
 func (o Object) Segment() int { return int(o.segment) }
 
-// Extend appends the bytes of next and releases it, if they follow in the memory.
+// Extend appends the bytes of next and releases it, if next directly follows p in memory. It reports whether it did.
 func (p *Slice) Extend(next Slice) bool {
 	if p.segment != next.segment || p.at+int64(p.size) != next.at {
 		return false

@@ -7,7 +7,7 @@ import (
 	"unsafe"
 )
 
-// State is how far the fetch of an object is.
+// State is how far the fetch of an object has got.
 type State uint8
 
 const (
@@ -35,17 +35,17 @@ type record struct {
 	state        atomic.Uint64 // State, and from bit 8 on the owner that fills it
 	lengths      atomic.Uint64 // key (16 bits), tags (16 bits), head (32 bits)
 	inline       atomic.Int64  // bytes of the body that this record can store
-	hash         uint64        // of the key
+	hash         uint64        // hash of the key
 	version      uint64
 	fetched      int64         // start of the fetch, Unix time in nanoseconds
-	length       int64         // of the body as announced; -1: unknown
-	read, paused lease         // of the readers of a fetch, see readers.go
-	lead         atomic.Int64  // offset of the fastest one
+	length       int64         // announced body length; -1 if unknown
+	read, paused lease         // leases held by the readers of a fetch, see readers.go
+	lead         atomic.Int64  // body offset of the fastest reader
 	size         atomic.Int64  // bytes of the body so far, later slices included
 	expires      atomic.Int64  // Unix time in nanoseconds
 	checked      atomic.Uint64 // purge orders up to this one do not concern the object
 	mark         atomic.Uint64 // invalidations up to this time do not concern the object
-	refresher    atomic.Uint64 // the owner that fetches it again; 0: none
+	refresher    atomic.Uint64 // the owner that is refreshing the object, or 0
 }
 
 const recordSize = int64(unsafe.Sizeof(record{}))
@@ -78,12 +78,12 @@ func (p shape) lengths() uint64 {
 type Object struct {
 	s       *Store
 	r       *record
-	at      int64 // of the record in the memory
+	at      int64 // offset of the record in the shared memory
 	shape   shape
 	inline  uint32 // bytes of the body that fit into the record
 	segment uint32
 
-	lane      uint8 // has the pin
+	lane      uint8 // the lane that counts the pin
 	uncounted bool  // reading its slices does not count as a hit
 }
 
@@ -153,7 +153,7 @@ func (o Object) State() State {
 // Size returns how many bytes of the body are stored so far.
 func (o Object) Size() int64 { return max(o.r.size.Load(), 0) }
 
-// Length returns the length of the body as the fetch announced it; -1: unknown.
+// Length returns the body length that the fetch announced, or -1 if it is unknown.
 func (o Object) Length() int64 { return o.r.length }
 
 // Version identifies this response. A refresh by Fill.Keep does not change it.

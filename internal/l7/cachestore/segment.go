@@ -16,7 +16,7 @@ const (
 	stateOpen                         // one writer allocates records in it
 	stateNewcomer                     // sealed, in the queue of new records
 	stateMain                         // sealed, in the queue of records that were asked for again
-	stateRetired                      // no index entry refers to it, a reader may
+	stateRetired                      // no index entry refers to it, but a reader still may
 )
 
 const segmentStateBits = 3
@@ -38,8 +38,8 @@ func (s *Store) abandon(segment uint32, process int) {
 	}
 }
 
-// takeReady returns a segment that is ready and makes this process its owner. It leaves some
-// to the maintenance, which needs them to copy records that are asked for again.
+// takeReady returns a ready segment and makes this process its owner. It leaves at least leave segments to the
+// maintenance, which needs them to copy records that were requested again.
 func (s *Store) takeReady(leave int) (uint32, bool) {
 	left := s.readyHints()
 	if left <= s.reserve()/2 {
@@ -66,8 +66,8 @@ func (s *Store) takeReady(leave int) (uint32, bool) {
 // reserve is how many segments the maintenance keeps ready.
 func (s *Store) reserve() int { return min(max(len(s.segments)/32, 3), readySegments/4) }
 
-// The extent is the first word of a record and of a hole: the size, a multiple of unit, and
-// the kind. 0 ends the segment.
+// Every record and every hole begins with an extent word, which holds its size (a multiple of unit) and its kind. An
+// extent of 0 marks the end of the segment.
 const (
 	extentRecord = 1
 	extentHole   = 2
@@ -78,8 +78,8 @@ func (s *Store) extent(segment uint32, at int64) *atomic.Uint64 {
 	return &s.record(segment, at).extent
 }
 
-// records returns the records of a segment that is not punched meanwhile: the caller is the
-// maintenance. A damaged size ends the walk.
+// records iterates over the records of a segment. Only the maintenance may call it, so that the segment is not punched
+// meanwhile. A damaged size ends the walk.
 func (s *Store) records(segment uint32) iter.Seq[Object] {
 	return func(yield func(Object) bool) {
 		for at := int64(0); at+recordSize <= segmentSize; {

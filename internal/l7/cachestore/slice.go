@@ -11,7 +11,7 @@ type Slice struct {
 	at      int64
 	size    uint32
 	segment uint32
-	lane    uint8 // has the pin
+	lane    uint8 // the lane that counts the pin
 }
 
 // Bytes returns the part. It is valid until Release.
@@ -46,9 +46,9 @@ func (p Slice) Release() {
 	}
 }
 
-// Body returns the stored bytes from an offset of the body on, up to the end of a slice. It is
-// empty behind the bytes so far. It reports false if the bytes are not stored: the slice
-// was evicted, or never fetched. Writer.BeginSlice then fetches it.
+// Body returns the stored bytes from a body offset to the end of its slice. The result is empty if the body has not
+// reached that offset yet. Body reports false if the slice was evicted or never fetched, in which case
+// Writer.BeginSlice can fetch it.
 func (o Object) Body(offset int64) (Slice, bool) {
 	size := o.Size()
 	if offset < 0 || offset >= size {
@@ -92,9 +92,9 @@ func (o Object) Bounds(offset int64) (start, end int64) {
 	return start, min(end, o.Size())
 }
 
-// BeginSlice starts the fetch of a missing part of an object: of the bytes within
-// Bounds(offset). Like Begin, it lets one of all processes win. The Fill has its head already:
-// the winner appends the bytes and calls End or Break. Refused means that no memory is free now.
+// BeginSlice starts the fetch of the missing bytes within o.Bounds(offset). As with Begin, only one caller across all
+// processes gets the Fill. Its head is already stored, so that caller just appends the bytes and calls End or Break.
+// Refused means that no memory is free now.
 func (w *Writer) BeginSlice(o Object, offset int64, now time.Time) (*Fill, State) {
 	number, _, _ := o.slice(offset)
 	if offset < 0 || offset >= o.Size() || number < 0 {

@@ -2,19 +2,19 @@ package cachestore
 
 import "iter"
 
-// Stats are the numbers of the whole memory, of all processes.
+// Stats describes the whole shared memory, across all processes.
 type Stats struct {
 	Size      int64 // bytes for records
 	Free      int64
-	Newcomers int64 // records that were not asked for again yet
+	Newcomers int64 // bytes for records that have not been requested again yet
 	Main      int64
 	Retired   int64 // evicted, and still read by slow clients
 
-	Objects        int64 // with later slices; estimated if there are many
+	Objects        int64 // includes later slices; estimated if there are many
 	EvictedObjects uint64
 	EvictedBytes   uint64
-	CopiedBytes    uint64 // of records that stayed because they were asked for again
-	Refused        uint64 // records without free memory
+	CopiedBytes    uint64 // bytes copied to keep records that were requested again
+	Refused        uint64 // records that found no free memory
 }
 
 // Stats reads the numbers. It takes up to some milliseconds.

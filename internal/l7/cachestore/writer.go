@@ -9,9 +9,9 @@ import (
 // Writer stores objects for one goroutine, such as an event loop.
 type Writer struct {
 	s     *Store
-	queue segmentState // of the segments that it seals
+	queue segmentState // the queue that its sealed segments join
 	now   *openSegment
-	fills []*Fill // that have ended, for reuse
+	fills []*Fill // ended Fills, kept for reuse
 }
 
 const maxFills = 64
@@ -52,7 +52,7 @@ const maxHoles = 16
 // NewWriter returns a writer for one goroutine. It owns up to one segment while it is idle.
 func (s *Store) NewWriter() *Writer { return &Writer{s: s, queue: stateNewcomer} }
 
-// Close seals the writer's segment. Its fetches have ended before.
+// Close seals the writer's segment. All its fetches must have ended.
 func (w *Writer) Close() {
 	g := w.now
 	w.now = nil
@@ -118,7 +118,8 @@ func (g *openSegment) fit(s *Store, size int64) (int64, bool) {
 	return at, true
 }
 
-// part is a record that this process writes. It trusts no size in the memory.
+// part is a record that this process is writing. It keeps its own copy of the sizes, and does not trust those in the
+// shared memory.
 type part struct {
 	Object
 	g        *openSegment
@@ -181,8 +182,8 @@ func (w *Writer) create(b blank, head []byte, m Meta) (part, error) {
 func (w *Writer) finish(p *part) {
 	g, used := p.g, roundUp(int64(p.shape.body)+p.written, unit)
 	if rest := p.reserved - used; rest > 0 {
-		// A walk over the segment finds its way at each step: the rest gets its header
-		// before the record becomes shorter.
+		// Write the header of the remainder before shortening the record, so that a concurrent walk over the segment
+		// always finds a valid extent.
 		end := w.s.extent(g.number, p.offset+used)
 		if p.offset+p.reserved == g.next {
 			end.Store(0)
@@ -215,8 +216,8 @@ func (w *Writer) copyOn(o Object) (part, bool) {
 	r.inline.Store(int64(len(body)))
 	r.size.Store(o.r.size.Load())
 	r.mark.Store(o.r.mark.Load())
-	// A soft purge changes first the expiry and then the number of the order. In the other
-	// sequence here, a change that the copy misses is repeated.
+	// A soft purge changes the expiry first and the order number second. Copying them in the opposite sequence ensures
+	// that a purge that the copy misses is applied again.
 	r.checked.Store(o.r.checked.Load())
 	r.expires.Store(o.r.expires.Load())
 	r.refresher.Store(0) // the worst case is a second refresh

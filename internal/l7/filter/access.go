@@ -55,7 +55,7 @@ func access(n config.Node) (l7.Filter, error) {
 		Name: "access", AddsNoRights: true, Authorizes: true,
 		Request: func(s *l7.Session) (*l7.Response, error) { return nil, check(s.Client()) },
 		Connect: func(c *l7.Conn) error {
-			if c.HasRequests { // they get a 403, and a trusted proxy names their clients
+			if c.HasRequests { // such clients get a 403 later, and a trusted proxy may name the real client
 				return nil
 			}
 			return check(c.Client.Addr().Unmap())

@@ -22,7 +22,7 @@ type passwordHash struct {
 	Cost int
 }
 
-// The library accepts hashes that are cut off, and no password would match them.
+// These patterns reject truncated hashes, which the library accepts although no password would match them.
 var (
 	md5Crypt = regexp.MustCompile(`^\$(apr)?1\$[^$]{0,8}\$[./\w]{22}$`)
 	shaCrypt = regexp.MustCompile(`^\$[56]\$(?:rounds=([1-9]\d{3,8})\$)?[^$=]{1,16}\$(?:[./\w]{43}|[./\w]{86})$`)

@@ -66,7 +66,7 @@ type stream struct {
 	coding  *coding
 	enc     encoder
 	out     bytes.Buffer
-	flushes bool // the output of each piece is complete, not only that of whole blocks
+	flushes bool // flush after each piece instead of waiting for a whole block
 }
 
 func (c *coding) open(flushes bool) *stream {

@@ -68,8 +68,8 @@ var defaultTypes = []string{"text/*", "application/json", "application/javascrip
 	"application/ld+json", "application/manifest+json", "application/problem+json", "application/rss+xml", "application/atom+xml",
 	"application/xhtml+xml", "image/svg+xml", "font/ttf", "font/otf"}
 
-// maxStreams is how many responses a route compresses at once before only the clients with few of
-// them get more, see fairshare.Counter.
+// maxStreams is how many responses a route compresses at once. Beyond that, only clients with few compressed responses
+// get more, see fairshare.Counter.
 const maxStreams = 256
 
 type compressor struct {
@@ -112,9 +112,8 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 	return nil
 }
 
-// isCompressible reports whether the complete response would be compressed for a client
-// that accepts it. The type of a 304 may be missing, and the length of a 206 is that of a
-// part.
+// isCompressible reports whether the complete response would be compressed for a client that accepts it. It allows for
+// a 304 without a Content-Type, and for a 206, whose length covers only a part.
 func (z *compressor) isCompressible(req *l7.Request, r *l7.Response) bool {
 	length := r.Length
 	if r.Body != nil {
@@ -136,7 +135,7 @@ func (z *compressor) isCompressible(req *l7.Request, r *l7.Response) bool {
 			return false
 		case strings.EqualFold(f.Name, "content-digest"), strings.EqualFold(f.Name, "repr-digest"),
 			strings.EqualFold(f.Name, "digest"), strings.EqualFold(f.Name, "content-md5"):
-			return false // the checksum is that of the uncompressed body
+			return false // the checksum covers the uncompressed body
 		}
 	}
 	return true
@@ -178,8 +177,8 @@ func (z *compressor) selectCoding(h l7.Header) *coding {
 	return best
 }
 
-// quality returns the q-value of a coding in Accept-Encoding, in thousandths (RFC 9110,
-// section 12.5.3); -1: it is not listed.
+// quality returns the q-value of a coding in Accept-Encoding, in thousandths (RFC 9110, section 12.5.3), or -1 if the
+// coding is not listed.
 func quality(h l7.Header, name string) int {
 	q, other := -1, -1
 	for _, f := range h {

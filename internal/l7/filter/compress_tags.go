@@ -8,9 +8,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// backendTags restores the entity tags of backends in conditions. A compressed response has W/"1"
-// for the backend's "1", and If-Match compares strongly (RFC 9110, section 13.1.1), so each update
-// would get a 412.
+// backendTags restores the backend's entity tags in conditional requests. Compression turns the backend's ETag "1" into
+// W/"1". If-Match compares strongly (RFC 9110, section 13.1.1), so without this every update would get a 412.
 //
 // Some backends send weak tags themselves and expect them in If-Match, as FHIR and OData specify.
 // Such a tag stays weak if the route has sent no strong ones, or has recently sent this one. A wrong
@@ -43,14 +42,14 @@ func (b *backendTags) observe(tag string) {
 	}
 }
 
-// isOwn reports whether a weak tag is that of the backend.
+// isOwn reports whether the backend itself sent this tag as weak.
 func (b *backendTags) isOwn(tag string) bool {
 	e, hash := b.entry(tag)
 	return e.Load() == hash || b.sentWeak.Load() && !b.sentStrong.Load()
 }
 
-// restore is the Request phase. It edits If-Match, and the If of WebDAV (RFC 4918, section 10.4).
-// The condition of a range must fail, because the client would append plain bytes to compressed ones.
+// restore is the Request phase. It edits If-Match, and WebDAV's If (RFC 4918, section 10.4). It leaves range requests
+// alone. Their condition must fail, because the client would append uncompressed bytes to compressed ones.
 func (b *backendTags) restore(s *l7.Session) (*l7.Response, error) {
 	h := s.Request.Header
 	for i := range h {

@@ -149,7 +149,7 @@ func (p *corsPolicy) editResponse(s *l7.Session, r *l7.Response) error {
 		addVary(&r.Header, "Origin")
 	}
 	origin := s.Request.Header.Get("origin")
-	if !p.allows(origin) { // "*" also without Origin, because a cache may serve this response to pages
+	if !p.allows(origin) { // "*" is sent even without Origin, because a cache may serve this response to other origins
 		return nil
 	}
 	p.setOrigin(&r.Header, origin)

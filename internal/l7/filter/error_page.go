@@ -26,7 +26,7 @@ type errorPageSettings struct {
 // every worker.
 const maxErrorPage = 1 << 20
 
-// pageTypes has the media types of error pages, by the end of the file name.
+// pageTypes maps file name extensions to the media types of error pages.
 var pageTypes = map[string]string{
 	".html": "text/html; charset=utf-8",
 	".json": "application/json",

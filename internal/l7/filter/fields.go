@@ -6,7 +6,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// replaceFields removes all fields with these names, and adds the others.
+// replaceFields removes all fields with the given names from h, and then appends fields.
 func replaceFields(h *l7.Header, names []string, fields l7.Header) {
 	for _, name := range names {
 		h.Del(name)

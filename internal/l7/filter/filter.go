@@ -1,5 +1,5 @@
-// Package filter has the work that most sites need in front of their application: authentication, rate limits,
-// compression, and changes of headers and paths. A route names these stock filters in its configuration:
+// Package filter implements the stock filters, which do what most sites need in front of their application:
+// authentication, rate limits, compression, and edits of headers and paths. A route names them in its configuration:
 //
 //	filters: [request_id: {}, compress: {}]
 //
@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// All has the stock filters by name. Pass it, or the result of With, as proxy.Options.Filters.
+// All maps the names of the stock filters to their builders. Pass it, or the result of With, as proxy.Options.Filters.
 var All = declareAll(map[string]stock.Builder{
 	"access":       access,
 	"basic_auth":   basicAuth,
@@ -33,8 +33,8 @@ var All = declareAll(map[string]stock.Builder{
 	"rewrite":      rewrite,
 })
 
-// declareAll adds what is true for all stock filters: they keep no string of a request, and those that guard a route say
-// so by Authorizes.
+// declareAll sets the flags that all stock filters share. They keep no string from a request (Borrows), and those that
+// guard a route declare it with Authorizes (Cacheable).
 func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
 	for name, build := range all {
 		all[name] = func(n config.Node) (l7.Filter, error) {

@@ -97,7 +97,8 @@ func (g *gateway) compileHeaders(n config.Node) error {
 	return nil
 }
 
-// compileSignIn compiles the host and the target apart, so that no value of a link can select the site.
+// compileSignIn compiles the host and the target separately, so that a value from a crafted link cannot choose the site
+// to redirect to.
 func (g *gateway) compileSignIn(n config.Node) (err error) {
 	text, p := g.settings.SignIn, &g.signIn
 	if text == "" {
@@ -120,8 +121,9 @@ func (g *gateway) compileSignIn(n config.Node) (err error) {
 	return nil
 }
 
-// namedValues returns a key for each header, parameter and cookie in a text for the gateway. Such a key fails if a request repeats the
-// name with another value: the gateway would allow the first one, and the backend could use the last.
+// namedValues returns a key template for each header, parameter and cookie that text refers to. Expanding such a key
+// fails if a request repeats the name with a different value, because the gateway would check the first value and the
+// backend might use the last.
 func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
 	for _, v := range text.Values() {
 		if v.Kind == placeholder.Header || v.Kind == placeholder.Parameter || v.Kind == placeholder.Cookie {
@@ -131,7 +133,7 @@ func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
 	return keys
 }
 
-// gateway decides about the requests of a route.
+// gateway asks the SSO gateway about the requests of one route.
 type gateway struct {
 	settings forwardAuthSettings
 	path     *placeholder.Template
@@ -145,21 +147,21 @@ type gateway struct {
 
 // signInPage is the setting sign_in.
 type signInPage struct {
-	scheme       string                // with "://"; "" for a path
+	scheme       string                // includes "://"; empty if the page is a path
 	host, target *placeholder.Template // nil without the setting
 }
 
-// question is the state of a request.
+// question is the forward_auth state of one request.
 type question struct {
 	key     [32]byte  // for the cache
-	header  l7.Header // that the gateway gets
+	header  l7.Header // the fields sent to the gateway
 	cookies []string  // Set-Cookie fields of a gateway that allowed the request
-	paths   []string  // readings of the path, the canonical one first
+	paths   []string  // the ways in which backends may read the path, the canonical one first
 	allowed int       // how many of them the gateway has allowed
-	fields  l7.Header // that the request gets after the last one
+	fields  l7.Header // added to the request once all paths are allowed
 }
 
-// maxReadings is how many readings of one path the gateway gets. A path with more gets a 400.
+// maxReadings limits how many interpretations of one path the gateway is asked about. A path with more gets a 400.
 const maxReadings = 8
 
 // notForwarded lists fields of a request that do not apply to the one for the gateway. With
@@ -213,11 +215,11 @@ func (g *gateway) subrequest(s *l7.Session) (*stock.Subrequest, error) {
 	return g.nextReading(s, q)
 }
 
-// nextReading returns the request about the first reading that the gateway has not allowed yet.
+// nextReading returns the subrequest for the first interpretation of the path that the gateway has not allowed yet.
 func (g *gateway) nextReading(s *l7.Session, q *question) (*stock.Subrequest, error) {
 	r := *s.Request
 	uri := q.paths[q.allowed] + r.Target[len(r.Path()):]
-	s.Request.Target = uri // {path} and {url} have this reading
+	s.Request.Target = uri // so that {path} and {url} expand to this interpretation
 	asked, own, err := g.expand(s)
 	if s.Request.Target = r.Target; err != nil {
 		return nil, err
@@ -233,7 +235,7 @@ func (g *gateway) nextReading(s *l7.Session, q *question) (*stock.Subrequest, er
 	return &stock.Subrequest{Pool: s.PoolNamed(string(g.settings.Pool)), Request: &r, More: q.allowed+1 < len(q.paths)}, nil
 }
 
-// expand returns the target of the request to the gateway, and the fields of the setting headers.
+// expand returns the target of the gateway request, and the expanded fields of the headers setting.
 func (g *gateway) expand(s *l7.Session) (target string, own l7.Header, err error) {
 	for _, t := range g.headers {
 		value, err := stock.Of(s).Expand(t)
@@ -325,8 +327,8 @@ func keyOf(s *l7.Session, asked string, header l7.Header) [32]byte {
 	return [32]byte(h.Sum(nil))
 }
 
-// allowances are cached results of a gateway or of verified tokens, at most maxAllowances
-// with maxAllowanceBytes.
+// allowances caches a gateway's approvals, or verified tokens. It holds at most maxAllowances entries and
+// maxAllowanceBytes bytes.
 type allowances[K comparable] struct {
 	mu    sync.Mutex
 	all   map[K]allowance
@@ -340,9 +342,9 @@ const (
 
 // allowance is a 2xx of the gateway, or a valid token.
 type allowance struct {
-	fields l7.Header // that requests get
+	fields l7.Header // added to the allowed requests
 	until  time.Time
-	token  string // its text, because different tokens can have the same key
+	token  string // the full token, because different tokens can have the same key
 }
 
 // size returns the length of its texts, in bytes.

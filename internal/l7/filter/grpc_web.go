@@ -41,7 +41,7 @@ type webCall struct {
 	textOut bool   // the client expects a response in base64
 	subtype string // the part of Content-Type after the type
 
-	// base64 digits at the end of the last piece that need another one
+	// Base64 digits left over from the last piece, which do not yet form a group of four.
 	pendingDigits [3]byte
 	pendingCount  int
 }

@@ -100,7 +100,7 @@ type edits struct {
 // editList holds edits in the order in which they are applied.
 type editList struct {
 	remove   []string
-	patterns httpfield.Globs // of further names to remove
+	patterns httpfield.Globs // wildcard names to remove
 	replace  []replacer
 	set, add []*placeholder.Template // Use.Field is the name
 	host     *placeholder.Template   // may be nil
@@ -141,13 +141,13 @@ func (c *editList) apply(s *l7.Session, h *l7.Header) error {
 	return nil
 }
 
-// overwritten returns the names of which a backend does not get the client's value.
+// overwritten returns the names of the fields whose client value does not reach the backend unchanged.
 func overwritten(e *edits) httpfield.Globs {
 	return httpfield.NewGlobs(slices.Concat(e.Remove, slices.Collect(maps.Keys(e.Replace)), slices.Collect(maps.Keys(e.Set))))
 }
 
-// proxyFields returns the fields that are set to the client's address or to facts of its TLS connection. One that also
-// has the value of a header is not among them: "{header.x-id|client}" accepts the client's value on purpose.
+// proxyFields returns the fields that are set to the client's address or to details of its TLS connection. It leaves
+// out fields that also copy a header, because "{header.x-id|client}" accepts the client's value on purpose.
 func (c *editList) proxyFields() (names []string) {
 	for _, t := range c.set {
 		describes, copies := false, false
@@ -179,7 +179,7 @@ func (c *editList) ownFields() (names []string) {
 	return names
 }
 
-// copied returns the headers in the placeholders of the values.
+// copied returns the names of the headers that placeholders in the values refer to.
 func (c *editList) copied() (names []string) {
 	templates := slices.Concat(c.set, c.add)
 	if c.host != nil {

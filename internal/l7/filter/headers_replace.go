@@ -24,13 +24,13 @@ type replacement struct {
 type replacer struct {
 	name, to string
 	pattern  *regexp.Regexp
-	isURL    bool // and to does not begin with a host
+	isURL    bool // the field is Location, and to does not begin with "//"
 }
 
 func (r *replacer) apply(h *l7.Header) {
 	kept := (*h)[:0]
 	for _, f := range *h {
-		if isNamed(&f, r.name) && r.pattern.MatchString(f.Value) { // without an allocation; replacing copies
+		if isNamed(&f, r.name) && r.pattern.MatchString(f.Value) { // matching allocates nothing, unlike replacing
 			if f.Value = r.replace(f.Value); f.Value == "" {
 				continue
 			}
@@ -40,8 +40,8 @@ func (r *replacer) apply(h *l7.Header) {
 	*h = kept
 }
 
-// replace returns the new value. A URL that becomes a path stays on its host: a client may have chosen the path of
-// http://app//other.example.
+// replace returns the new value. If a URL becomes a path, it makes sure that the path stays on the same host. For
+// example, removing the origin from the client-chosen http://app//other.example must not redirect to //other.example.
 func (r *replacer) replace(old string) string {
 	value := strings.Trim(r.pattern.ReplaceAllString(old, r.to), " \t")
 	if r.isURL && strings.HasPrefix(value, "/") && !strings.HasPrefix(old, "//") {

@@ -55,7 +55,7 @@ func verifyJWT(n config.Node) (l7.Filter, error) {
 type tokenVerifier struct {
 	challenge string // WWW-Authenticate without an error code
 	claims    []claimField
-	names     []string // of the fields in claims, in lower case
+	names     []string // field names from claims, in lower case
 	leeway    time.Duration
 	parser    *jwt.Parser
 	keys      *issuerKeys
@@ -206,8 +206,8 @@ func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
 	t.valid = t.err == nil
 }
 
-// tokenSeed is the secret of the hashes of verified tokens. A token is compared only to one with the
-// same 64 bits, so a client cannot guess another's token by the time of comparisons.
+// tokenSeed is the secret seed for hashing verified tokens. A token is compared only with one that has the same 64-bit
+// hash, so a client cannot guess another client's token from the timing of comparisons.
 var tokenSeed = maphash.MakeSeed()
 
 // fieldsOf verifies a token and returns the fields that the backend gets.

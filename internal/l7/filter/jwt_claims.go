@@ -8,8 +8,8 @@ import (
 	"unicode"
 )
 
-// findClaim returns the claim with a name, or else the nested one whose path has dots between its
-// names, or nil. Names may have dots themselves, as URLs do.
+// findClaim returns the named claim, or nil. If there is no such top-level claim, it reads name as a dotted path to a
+// nested one, such as realm_access.roles. Names may contain dots themselves, as URLs do.
 func findClaim(claims map[string]any, name string) any {
 	if claim, ok := claims[name]; ok {
 		return claim
@@ -24,8 +24,8 @@ func findClaim(claims map[string]any, name string) any {
 	return nil
 }
 
-// claimText returns a claim as the value of a field; "": the token lacks it. The elements of a
-// list are separated by commas. Other values than strings are JSON.
+// claimText formats a claim as a field value, or returns "" if the token lacks it. List elements are separated by
+// commas. Values other than strings are written as JSON.
 func claimText(claim any) string {
 	list, isList := claim.([]any)
 	if !isList || slices.ContainsFunc(list, isNested) {

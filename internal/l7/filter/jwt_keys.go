@@ -31,9 +31,9 @@ import (
 // Times of the requests for keys.
 const (
 	keysRefresh  = 5 * time.Minute // age at which keys are fetched again, because the issuer may have revoked one
-	keysInterval = 3 * time.Second // between two fetches, whatever the tokens of clients demand
+	keysInterval = 3 * time.Second // minimum time between fetches, whatever tokens clients send
 	keysRetry    = time.Second     // after a fetch that reached no server
-	keysTimeout  = 5 * time.Second // of a fetch
+	keysTimeout  = 5 * time.Second // time limit for one fetch
 )
 
 // Limits of a key set.
@@ -42,9 +42,9 @@ const (
 	maxKeys   = 64
 )
 
-// issuerKeys has the current keys of an issuer. A pool serves them, so its settings for TLS,
-// discovery and health checks apply, and the process opens no connections beside the loop. A
-// fetch belongs to no client's request: a client that leaves cannot end it.
+// issuerKeys holds an issuer's current keys. They are fetched through a pool, so the pool's TLS, discovery and health
+// check settings apply, and the process opens no connections outside the loop. A fetch does not belong to any client's
+// request, so a client that leaves cannot cancel it.
 type issuerKeys struct {
 	url  *url.URL // nil if the keys are from a file
 	pool string
@@ -56,8 +56,8 @@ type issuerKeys struct {
 
 	mu      sync.Mutex
 	arrival chan struct{} // closed at the end of the current fetch; nil if none runs
-	next    time.Time     // of the earliest fetch
-	failure error         // of the last fetch
+	next    time.Time     // earliest time for the next fetch
+	failure error         // error from the last fetch, or nil
 }
 
 func newIssuerKeys(n config.Node, c *jwtSettings) (*issuerKeys, error) {
@@ -91,8 +91,8 @@ func (k *issuerKeys) current(s *l7.Session) *keySet {
 // arrived is the result of fetch if newer keys are there already.
 var arrived = func() <-chan struct{} { c := make(chan struct{}); close(c); return c }()
 
-// fetch returns a channel that is closed when there may be newer keys than seen, or nil if there is
-// no fetch, because the last one was a moment ago.
+// fetch starts a fetch if one is allowed. It returns a channel that is closed when there may be newer keys than seen,
+// or nil if the last fetch was too recent to start another.
 func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -118,7 +118,8 @@ func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 	return k.arrival
 }
 
-// maxAwaiting is how many requests of a route wait for keys before only the clients with few of them do.
+// maxAwaiting is how many requests of a route may wait for keys. Beyond that, only clients with few waiting requests
+// may add more.
 const maxAwaiting = 64
 
 // await waits for a result of fetch, off the loop.
@@ -155,7 +156,7 @@ func (k *issuerKeys) fetched(res *l7.Response, err error) error {
 	return err
 }
 
-// land ends a fetch. The same keys as before keep their verified tokens.
+// land ends a fetch. If the keys are unchanged, it keeps the old set with its cache of verified tokens.
 func (k *issuerKeys) land(set *keySet, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -187,10 +188,10 @@ func (k *issuerKeys) unavailable() error {
 	return e
 }
 
-// keySet has the keys of a JSON Web Key Set, and the tokens that they have verified.
+// keySet holds the keys of a JSON Web Key Set, and caches the tokens that they have verified.
 type keySet struct {
 	keys     []issuerKey
-	digest   [32]byte // of the text
+	digest   [32]byte // hash of the JSON text
 	verified allowances[uint64]
 }
 
@@ -202,8 +203,8 @@ type issuerKey struct {
 	algorithms []string
 }
 
-// quickKeyOf is keyOf for the loop. It returns errSlowKey for keys with which a signature takes
-// much longer than a turn of the loop should: one with P-521 costs as much as 27 with P-256.
+// quickKeyOf is keyOf for use on the event loop. It returns errSlowKey for keys whose signatures take too long to
+// verify there. For example, one P-521 signature costs as much as 27 P-256 signatures.
 func (s *keySet) quickKeyOf(t *jwt.Token) (any, error) {
 	key, err := s.keyOf(t)
 	switch k := key.(type) {

@@ -54,7 +54,7 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	if err := n.Decode(&c); err != nil {
 		return l7.Filter{}, err
 	}
-	count := new(stock.Counts) // until Share
+	count := new(stock.Counts) // filled in later by Extras.Share
 	key, err := limitKey(n, count, c.By)
 	if err != nil {
 		return l7.Filter{}, err
@@ -91,7 +91,7 @@ func rateLimit(n config.Node) (l7.Filter, error) {
 	return stock.Extend(f, extras), nil
 }
 
-// terms returns the settings that give the counts their meaning.
+// terms returns the settings that must agree for limits to share their counts.
 func (c *rateLimitSettings) terms() string {
 	terms := fmt.Sprintf("by: %s, over: %s", c.By, c.Over)
 	if c.PerSecond != nil {
@@ -197,8 +197,9 @@ func limitKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
 	return nil, n.Key("by").Errorf("by is %q; it must be client, header:NAME, route or have placeholders", by)
 }
 
-// templateKey returns the function for a text with placeholders. Addresses and headers count as with `client` and
-// `header:NAME`. Each alternative has its own keys, so that a parameter cannot use up the limit of an address.
+// templateKey returns the keyFunc for a text with placeholders. Addresses and headers are treated as with `client` and
+// `header:NAME`. Each alternative has its own keys. For example, with {query.key|client}, sending someone's address as
+// the parameter does not use up their limit.
 func templateKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
 	t, err := n.Template(by, placeholder.Use{Into: placeholder.Key})
 	if err != nil {
@@ -231,7 +232,7 @@ func templateKey(n config.Node, count *stock.Counts, by string) (keyFunc, error)
 	}, nil
 }
 
-// valueKey returns the key of one value of a request, unless that is empty.
+// valueKey returns the key for one placeholder value of a request. found is false if the value is empty.
 type valueKey func(*l7.Session) (key uint64, found bool, err error)
 
 func newValueKey(count *stock.Counts, v placeholder.Value) valueKey {

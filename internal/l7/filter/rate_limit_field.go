@@ -23,8 +23,8 @@ func newFieldKey(counts *stock.Counts, name string) *fieldKey {
 		Err: fmt.Errorf("the request has different values of %s: the limit and the backend could read different ones", name)}}
 }
 
-// of returns the key of a request. Some backends read the first of several fields and others the
-// last, so all must have the same key.
+// The method "of" returns a request's key. If the field is repeated, all its values must have the same key, because
+// some backends read the first and others the last.
 func (f *fieldKey) of(s *l7.Session) (uint64, error) {
 	key, found := uint64(0), false
 	for value := range s.Request.Header.Values(f.name) {
@@ -73,7 +73,8 @@ func (f *fieldKey) extend(key uint64, s string) uint64 {
 	return key*keyFactor + f.counts.Key(s)
 }
 
-// ofToken hashes a token. The signature of a JWT (RFC 7515, section 7.1) does not cover its own spelling.
+// ofToken hashes a token. For a JWT it hashes the decoded signature (RFC 7515, section 7.1), because a client could
+// vary the base64 spelling without invalidating the token.
 func (f *fieldKey) ofToken(token string) uint64 {
 	if !strings.HasPrefix(token, "eyJ") || strings.Count(token, ".") != 2 { // {" in base64
 		return f.counts.Key(token)
@@ -105,7 +106,7 @@ func (f *fieldKey) ofBase64(key uint64, s string) uint64 {
 	return f.extend(key, string(chunk[:n]))
 }
 
-// base64Digits has 1 + the value of each character of both alphabets; 0: it is in neither.
+// base64Digits maps each character of both base64 alphabets to its value plus 1, and all other characters to 0.
 var base64Digits = func() (digits [256]byte) {
 	for i, c := range "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/" {
 		digits[c] = byte(i + 1)
@@ -114,7 +115,7 @@ var base64Digits = func() (digits [256]byte) {
 	return digits
 }()
 
-// cutWord returns the first word of s and the text after it; "": there is none.
+// cutWord returns the first word of s and the text after it. word is empty if s has none.
 func cutWord(s string) (word, rest string) {
 	for s != "" && isSeparator(s[0]) {
 		s = s[1:]

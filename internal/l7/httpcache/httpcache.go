@@ -1,8 +1,8 @@
-// Package httpcache decides when a stored response may answer a request. A mistake shows one user the page of
-// another, so the rules of a shared cache are here, apart from all I/O: which responses may be stored, how long they
-// are fresh, and how they answer a request. It follows RFC 9111 (caching), 9110 (conditions and ranges), 5861 (stale
-// responses), 8246 (immutable), 9211 (Cache-Status), 9213 (CDN-Cache-Control) and 9875 (cache groups). It takes the
-// time as a parameter and keeps no state.
+// Package httpcache implements the rules of a shared HTTP cache: which responses may be stored, how long they are
+// fresh, and how they answer a request. A mistake here shows one user another user's page, so the rules are kept apart
+// from all I/O. It follows RFC 9111 (caching), 9110 (conditions and ranges), 5861 (stale responses), 8246 (immutable),
+// 9211 (Cache-Status), 9213 (CDN-Cache-Control) and 9875 (cache groups). It takes the time as a parameter and keeps no
+// state.
 //
 // A request passes these functions:
 //
@@ -27,20 +27,20 @@ package httpcache
 
 import "time"
 
-// Policy has the settings of one cache filter.
+// Policy holds the settings of one cache filter.
 type Policy struct {
-	// TTL is the freshness lifetime of responses that state none, if they are public or
-	// have a status of RFC 9110 section 15.1. Zero: of these, only public ones are stored.
-	// TTL and Heuristic apply neither to event streams nor to requests that are personal.
+	// TTL is the freshness lifetime for responses that state none, provided that they are public or their status is
+	// cacheable by default (RFC 9110 section 15.1). If it is zero, such responses are stored only if they are public.
+	// TTL and Heuristic do not apply to event streams or personal requests.
 	TTL time.Duration
-	// Heuristic allows a lifetime of a tenth of the time since Last-Modified, at most
-	// a day, for responses that state none (RFC 9111 section 4.2.2). It precedes TTL.
+	// Heuristic gives responses that state no lifetime a tenth of the time since Last-Modified, up to a day (RFC 9111
+	// section 4.2.2). It takes precedence over TTL.
 	Heuristic bool
 	// StaleRevalidate and StaleError are the windows after the lifetime in which a
 	// stale response may be served while it is refreshed, or when the refresh fails.
 	// They apply to responses that state no window and do not forbid stale use.
 	StaleRevalidate, StaleError time.Duration
-	// MaxObject is the largest body in bytes that is stored. Zero: no limit.
+	// MaxObject is the largest body that is stored, in bytes. Zero means no limit.
 	MaxObject int64
 	// KeyFields and KeyCookies are the names of the request fields and cookies whose values are
 	// in the key. They do not make a request personal.
@@ -63,7 +63,7 @@ const (
 	Status                   // a status that describes the request, or an unknown one with must-understand
 	NoStore                  // Cache-Control: no-store
 	Private                  // Cache-Control: private
-	Authorization            // a request of an identified user, and a response that is not public
+	Authorization            // the user is identified, and the response is not public
 	SetCookie                // Set-Cookie without no-cache="set-cookie" or private="set-cookie"
 	Vary                     // Vary: *, or more names than MaxVary
 	Encoding                 // a body compressed with a dictionary of one client (RFC 9842)
@@ -73,7 +73,7 @@ const (
 	Full                     // the store had no free memory
 	UncacheableBefore        // the last response for this key could not be stored
 	EventStream              // the request accepts an event stream, or the response is one and states no lifetime
-	Credentials              // a personal request, and a response that is for anonymous ones only
+	Credentials              // the request is personal, and the response is only for anonymous requests
 	Signed                   // the request has a signature, which a fetch would invalidate
 )
 

@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/structured"
 )
 
-// Invalidates reports whether a request changed its URL, so that stored responses are
-// unusable: an unsafe or unknown method succeeded (RFC 9111 section 4.4).
+// Invalidates reports whether a request makes the stored responses for its URL unusable, because an unsafe or unknown
+// method succeeded (RFC 9111 section 4.4).
 func Invalidates(method string, status int) bool {
 	switch method {
 	case "GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "SEARCH", "PROPFIND", "REPORT": // safe by the registry of methods
@@ -18,9 +18,8 @@ func Invalidates(method string, status int) bool {
 	return 200 <= status && status < 400
 }
 
-// AppendInvalidated appends the targets (path and query) of Location and
-// Content-Location in a response that Invalidates, if they are of the same origin as
-// the request. Scheme, host and target are those of the request.
+// AppendInvalidated appends the targets (path and query) in a response's Location and Content-Location fields, if they
+// have the same origin as the request. Call it if Invalidates is true. scheme, host and target describe the request.
 func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Field) []string {
 	base, err := url.Parse(scheme + "://" + host + target)
 	if err != nil {
@@ -62,8 +61,8 @@ func Destination(target string, fields []h1.Field) []string {
 	return spellings(u, text)
 }
 
-// spellings returns the target of a resolved reference, and also the one in its text if net/url has escaped that.
-// Keys have a path as the client wrote it, and clients send characters such as "|" in both ways.
+// spellings returns the target of a resolved reference, plus its original spelling if net/url has escaped it. Keys
+// contain the path as the client wrote it, and clients send characters such as "|" both escaped and unescaped.
 func spellings(resolved *url.URL, text string) []string {
 	targets := []string{resolved.RequestURI()}
 	if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.RawPath, "/") && u.RawPath != u.EscapedPath() {
@@ -114,8 +113,8 @@ func AppendTags(dst []string, origin string, fields []h1.Field) []string {
 // "https://example.com".
 func GroupTag(origin, group string) string { return origin + " " + group }
 
-// AppendInvalidatedGroups appends the tags that Cache-Group-Invalidation in a response
-// that Invalidates makes unusable (RFC 9875 section 3).
+// AppendInvalidatedGroups appends the tags of the groups that a response lists in Cache-Group-Invalidation (RFC 9875
+// section 3). Call it if Invalidates is true.
 func AppendInvalidatedGroups(dst []string, origin string, fields []h1.Field) []string {
 	for _, group := range groups(fields, "cache-group-invalidation") {
 		dst = append(dst, GroupTag(origin, group))

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// Object is what the rules need of a stored response at each later request, so that a
-// hit parses no field. Times are Unix times; lifetimes and windows are seconds.
+// Object holds the parsed freshness data of a stored response, so that a cache hit needs to parse no header field.
+// Times are Unix times, and lifetimes and windows are in seconds.
 type Object struct {
-	Born     int64 // milliseconds; the time at which the response had the age 0
-	Date     int64 // of the response; without Date when it was received
-	Modified int64 // Last-Modified; 0: none
+	Born     int64 // Unix milliseconds at which the response's age was 0
+	Date     int64 // the Date field, or the time of receipt if there was none
+	Modified int64 // Last-Modified, or 0 if there was none
 
 	Lifetime        int32 // how long it is fresh, from Born on
 	StaleRevalidate int32 // after Lifetime, it is served while it is refreshed
@@ -20,9 +20,9 @@ type Object struct {
 	Immutable bool // a client's reload does not cause a validation
 	BornStale bool // its age had reached Lifetime when it was received
 
-	// Anonymous restricts the response to requests that are not personal (Policy.IsPersonal). The
-	// backend has not stated that it is the same for all users: its lifetime is that of the Policy,
-	// or it has none and is not public.
+	// Anonymous restricts the response to requests that are not personal (Policy.IsPersonal). It is set if the backend
+	// did not state that the response is the same for all users: either its lifetime comes from the Policy, or it has
+	// no lifetime and is not public.
 	Anonymous bool
 }
 
@@ -92,8 +92,8 @@ func (o *Object) Use(q *Request, now time.Time) Use {
 	return Validate
 }
 
-// UseOnError reports whether the stored response may be served because its refresh
-// failed: without a response, or with one that IsError (RFC 5861 section 4).
+// UseOnError reports whether the stored response may be served after a failed refresh, that is, one that got no
+// response or a status for which IsError is true (RFC 5861 section 4).
 func (o *Object) UseOnError(now time.Time) bool {
 	return o.age(now) < (int64(o.Lifetime)+int64(max(o.StaleError, o.StaleRevalidate)))*1000
 }
@@ -114,14 +114,14 @@ func (o *Object) Age(now time.Time) int64 { return o.age(now) / 1000 }
 // TTL returns the remaining lifetime in seconds. It is negative for stale responses.
 func (o *Object) TTL(now time.Time) int64 { return int64(o.Lifetime) - o.Age(now) }
 
-// FreshAtOrigin reports whether the response could serve q when it had the age 0.
+// FreshAtOrigin reports whether the response would have been fresh enough for q at age 0.
 func (o Object) FreshAtOrigin(q *Request) bool {
 	o.BornStale = false
 	return o.Use(q, time.UnixMilli(o.Born)) == Fresh
 }
 
-// age returns milliseconds. now may be the start of an event loop's turn, before another thread
-// received the response, and must not make one fresh that never was.
+// age returns the response's age in milliseconds. now may be the start of an event loop turn, which can precede the
+// moment when another thread received the response. That must not make a response that arrived stale look fresh.
 func (o *Object) age(now time.Time) int64 {
 	least := int64(0)
 	if o.BornStale {

@@ -9,17 +9,15 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h1"
 )
 
-// Part is what a 206 has of a body.
+// Part is the range of a body that a 206 carries.
 type Part struct {
 	ByteRange
 	Total int64 // bytes of the whole body
 }
 
-// StorePart decides about a 206 as Store does about other responses. The Object and the
-// fields of AppendStoredPart are those of the whole response, a 200, of which one part is
-// known. Parts are combined only if a strong validator proves that they are of the same
-// version (RFC 9111 section 3.4): without one, or without the total length, the reason is
-// Range.
+// StorePart is Store for a 206. The Object, like the fields from AppendStoredPart, describes the whole response as a
+// 200, of which only one part is known. Parts are combined only if a strong validator proves that they belong to the
+// same version (RFC 9111 section 3.4). Without such a validator, or without the total length, the reason is Range.
 func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason Reason) {
 	text, _ := lookup(r.Fields, "content-range")
 	part, ok := parseContentRange(text)
@@ -39,8 +37,8 @@ func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason
 	return o, part, reason
 }
 
-// AppendStoredPart appends the fields that are stored with the head of a 206: those of
-// AppendStored without Content-Range, and Accept-Ranges, as the backend sends ranges.
+// AppendStoredPart appends the fields to store for a 206. It works like AppendStored, but drops Content-Range and adds
+// Accept-Ranges, since the backend evidently supports ranges.
 func AppendStoredPart(dst, fields []h1.Field, received time.Time) []h1.Field {
 	from := len(dst)
 	dst = AppendStored(dst, fields, received)
@@ -126,10 +124,10 @@ func (q *Request) FirstByte() int64 {
 	return offset
 }
 
-// validator returns the strong validator of a stored response: its entity tag, or without
-// one a Last-Modified at least a second before Date (RFC 9110 section 8.8.2.2). A weak tag
-// means that the bytes may differ, whatever their date is. The date is that of a file, so it
-// proves nothing about compressed or filtered bytes, of which servers send no ranges.
+// validator returns the strong validator of a stored response, or "". That is its entity tag or, if it has none, a
+// Last-Modified at least a second before Date (RFC 9110 section 8.8.2.2). A weak tag means that the bytes may differ,
+// whatever the date says. The date describes a file, so it proves nothing about a body that was compressed or filtered.
+// Servers do not offer ranges for such bodies.
 func (o *Object) validator(stored []h1.Field) string {
 	if etag, ok := lookup(stored, "etag"); ok {
 		if strings.HasPrefix(etag, `"`) {

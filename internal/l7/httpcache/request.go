@@ -6,7 +6,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h1"
 )
 
-// Request is what the rules need of a client's request. NewRequest fills it.
+// Request holds the parts of a client's request that the caching rules need. NewRequest fills it.
 type Request struct {
 	Method string
 	Fields []h1.Field // end-to-end fields as the client sent them; not copied
@@ -20,7 +20,7 @@ type Request struct {
 	Reload bool
 
 	has    requestField
-	maxAge int32 // seconds; -1: none
+	maxAge int32 // seconds; -1 if absent
 }
 
 // requestField is a set of the fields and directives that matter to a cache.
@@ -141,9 +141,9 @@ func (q *Request) HasRange() bool { return q.has&hasRange != 0 && q.Method == "G
 // identified reports whether RFC 9111 section 3.5 applies to the response.
 func (q *Request) identified() bool { return q.Identified || q.has&hasAuthorization != 0 }
 
-// wantsValidation reports whether an obeyed client rejects a fresh response of this
-// age in milliseconds. A reload (max-age=0) does not reach an immutable response
-// (RFC 8246 section 2), a forced reload (no-cache) does.
+// wantsValidation reports whether the client rejects a fresh response of this age in milliseconds. It is always false
+// unless q.Reload is set. A normal reload (max-age=0) does not revalidate an immutable response (RFC 8246 section 2),
+// but a forced reload (no-cache) does.
 func (q *Request) wantsValidation(age int64, immutable bool) bool {
 	if !q.Reload {
 		return false

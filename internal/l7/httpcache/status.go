@@ -5,7 +5,7 @@ import "strconv"
 // Forward is why a request was sent to the backend (RFC 9211 section 2.2).
 type Forward uint8
 
-// The reasons to forward. NotForwarded is that of a hit.
+// The reasons to forward. NotForwarded means a cache hit.
 const (
 	NotForwarded    Forward = iota
 	ForwardBypass           // the cache takes no part
@@ -22,17 +22,17 @@ var forwardNames = [...]string{"", "bypass", "method", "uri-miss", "vary-miss", 
 // CacheStatus is what this cache adds to the Cache-Status field of a response (RFC
 // 9211).
 type CacheStatus struct {
-	Name          string  // of this cache, such as "edge"
-	Forward       Forward // NotForwarded: a hit
-	ForwardStatus int     // of the backend, if it differs from the client's; 0: omitted
+	Name          string  // this cache's name, such as "edge"
+	Forward       Forward // NotForwarded means a hit
+	ForwardStatus int     // the backend's status if the client gets a different one; 0 omits it
 	HasTTL        bool
 	TTL           int64 // remaining lifetime in seconds, negative when stale
 	Stored        bool  // the response was stored
-	Collapsed     bool  // the response is that of another client's fetch
+	Collapsed     bool  // the response came from another client's fetch
 	Detail        Reason
 }
 
-// Append appends the member. Members of caches nearer to the backend precede it.
+// Append appends this cache's entry in the Cache-Status list. Entries from caches nearer to the backend come before it.
 func (s *CacheStatus) Append(dst []byte) []byte {
 	dst = appendItem(dst, s.Name)
 	if s.Forward == NotForwarded {
@@ -58,8 +58,8 @@ func (s *CacheStatus) Append(dst []byte) []byte {
 	return dst
 }
 
-// appendItem appends s as a token, or as a string when it is none (RFC 9651 section
-// 4.1). Bytes that neither can have are dropped.
+// appendItem appends s as a token, or as a quoted string if it is not a valid token (RFC 9651 section 4.1). Bytes that
+// neither form allows are dropped.
 func appendItem(dst []byte, s string) []byte {
 	if token, after := cutToken(s); token != "" && after == "" && isLower(lowerByte(s[0])) {
 		return append(dst, s...)

@@ -8,11 +8,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h1"
 )
 
-// Response is what the rules need of a backend's final response.
+// Response holds the parts of a backend's final response that the caching rules need.
 type Response struct {
 	Status   int
 	Fields   []h1.Field
-	Length   int64     // of the body in bytes; -1: not known yet
+	Length   int64     // body length in bytes; -1 if not known yet
 	Asked    time.Time // when the request was sent
 	Received time.Time // when the head arrived
 }
@@ -31,8 +31,8 @@ func (p *Policy) Store(q *Request, r *Response) (Object, Reason) {
 	return o, reasons.first()
 }
 
-// MayStore reports whether Store can permit a response with these fields. It costs a fraction of
-// Store, for responses that forbid to store them or state nothing about it.
+// MayStore is a cheap precheck for Store. It reports false for responses that forbid storing, or say nothing about
+// caching when the policy sets no lifetime.
 func (p *Policy) MayStore(fields []h1.Field) bool {
 	h := readHead(fields)
 	switch {
@@ -129,7 +129,7 @@ const eventStreamType = "text/event-stream"
 // head is what one pass over a response's fields finds.
 type head struct {
 	control
-	targeted bool // control is that of CDN-Cache-Control
+	targeted bool // control comes from CDN-Cache-Control
 
 	date, modified, expires, age string // the first of several lines counts
 	hasExpires                   bool
@@ -137,8 +137,8 @@ type head struct {
 	pragma                       bool // Pragma: no-cache
 }
 
-// setsCookie reports whether a response has a Set-Cookie that neither no-cache nor private lists.
-// Public does not count: session layers add their cookies to the public responses of file servers.
+// setsCookie reports whether a response has a Set-Cookie that neither no-cache nor private lists. "public" does not
+// make this safe, because session middleware adds its cookies to the public responses of file servers.
 func (h *head) setsCookie(fields []h1.Field) bool {
 	return h.cookie && !h.forbids(fields, "set-cookie")
 }
@@ -242,11 +242,10 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 	return o.Lifetime > 0 || h.public
 }
 
-// setStale sets the windows of stale use. Must-revalidate, proxy-revalidate and
-// no-cache forbid it (RFC 9111 section 4.2.4). S-maxage forbids it as well, unless the
-// same response states a window: then the window is what its author meant. A response
-// that is never fresh gets the windows of the policy only if it is public: applications
-// mark the pages of a user with max-age=0 or an Expires in the past.
+// setStale sets the windows in which the stale response may be used. must-revalidate, proxy-revalidate and no-cache
+// forbid stale use (RFC 9111 section 4.2.4). So does s-maxage, unless the same response states a window, which its
+// author then evidently wants. A response that is never fresh gets the policy's windows only if it is public, because
+// applications mark a user's own pages with max-age=0 or an Expires in the past.
 func (p *Policy) setStale(o *Object, h *head) {
 	if h.mustRevalidate || h.proxyRevalidate || h.noCache {
 		return
@@ -275,8 +274,8 @@ func heuristicallyCacheable(status int) bool {
 	return false
 }
 
-// understood reports whether a status is one of RFC 9110 section 15. The cache meets
-// the requirements of all of them but 206 and 304, which it stores in no case.
+// understood reports whether RFC 9110 section 15 defines a status. The cache meets the requirements of all those
+// statuses except 206 and 304, which it never stores as such.
 func understood(status int) bool {
 	switch {
 	case 200 <= status && status <= 205, 300 <= status && status <= 303, status == 305, status == 307, status == 308:

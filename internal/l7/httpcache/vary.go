@@ -56,10 +56,10 @@ func MergeVary(a, b string) (names string, ok bool) {
 // VaryNames) the normalised value, in a form in which different lists of values never
 // look alike. Requests with equal keys get the same stored response.
 //
-// Accept-Encoding becomes the sorted set of codings that the client accepts,
-// Accept-Language is compared without case, and of all values the whitespace around
-// commas is removed. A field with the SameName in another spelling counts with this spelling,
-// since only some backends read it.
+// Accept-Encoding becomes the sorted set of codings that the client accepts, Accept-Language is compared
+// case-insensitively, and whitespace around commas is removed from all values. A field whose name is spelled
+// differently (see SameName), such as Accept_Language, is appended with that spelling, since only some backends read
+// it.
 func AppendVariant(dst []byte, names string, fields []h1.Field) []byte {
 	for names != "" {
 		var name string
@@ -113,9 +113,9 @@ func appendWithoutSpace(dst []byte, member string) []byte {
 // maxCodings is the largest number of codings that are compared as a set.
 const maxCodings = 12
 
-// appendCodings appends the codings that the client accepts (RFC 9110 section 12.5.3).
-// Weights apart from 0 are dropped: every response of the set is acceptable. So are
-// the dictionary codings, which are never stored (Encoding).
+// appendCodings appends the codings that the client accepts (RFC 9110 section 12.5.3). Non-zero weights are dropped,
+// because any coding in the set is acceptable. Dictionary codings are dropped too, because such responses are never
+// stored (see Encoding).
 func appendCodings(dst []byte, fields []h1.Field) []byte {
 	var set [maxCodings]string
 	n, present := 0, false
@@ -174,8 +174,8 @@ func compareFold(a, b string) int {
 	return len(a) - len(b)
 }
 
-// isZeroWeight reports whether the parameters of a member refuse it: ;q=0 with up to
-// three zeros behind a point (RFC 9110 section 12.4.2).
+// isZeroWeight reports whether a list member's parameters give it the weight zero, as in ";q=0" or ";q=0.000" (RFC 9110
+// section 12.4.2).
 func isZeroWeight(parameters string) bool {
 	if parameters == "" {
 		return false
