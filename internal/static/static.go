@@ -1,6 +1,6 @@
-// Package static serves the folder of a route, so that a site needs no second server for its style sheets and images.
-// It only chooses the file: os.Root keeps names and links within the folder, and http.ServeContent handles ranges and
-// conditions. Package folders of the daemon decides what a worker may read.
+// Package static serves files from a route's folder, so that a site needs no second server for its style sheets and
+// images. It only chooses the file: os.Root keeps names and links inside the folder, and http.ServeContent handles
+// ranges and conditions. The daemon's folders package decides what a worker may read.
 package static
 
 import (
@@ -40,8 +40,8 @@ func Filter(r *config.Route, log *slog.Logger) l7.Filter {
 	return f
 }
 
-// withSlash returns the client's URL with a final slash; the handler may have got a rewritten one. The result is relative,
-// so it is right behind any other proxy, and cannot name another host.
+// withSlash returns the client's URL with a final slash. The handler cannot build it, because it may have seen a
+// rewritten URL. The result is relative, so it stays correct behind any other proxy and cannot name another host.
 func withSlash(r *l7.Request) string {
 	return "./" + path.Base(r.Path()) + "/" + r.Target[len(r.Path()):]
 }
@@ -50,10 +50,10 @@ type folder struct {
 	*config.Folder
 	prefixes []string
 	log      *slog.Logger
-	logged   atomic.Int64 // the last period of logEvery with a line
+	logged   atomic.Int64 // number of the last logEvery period in which an error was logged
 }
 
-// logEvery bounds the lines of one route about files that it cannot read.
+// logEvery is how often at most a route logs that it cannot read a file.
 const logEvery = 10 * time.Second
 
 // diskCalls bounds the goroutines that wait for a disk. Each occupies a thread, and the runtime ends a process at 10 000.
@@ -96,7 +96,7 @@ func (f *folder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("X-Content-Type-Options", "nosniff") // an upload without a known extension must not become a page
 	h.Set("Etag", fmt.Sprintf(`"%x-%x"`, file.info.ModTime().UnixNano(), file.info.Size()))
 	if file.isFallback {
-		h.Set("Cache-Control", "no-cache") // it names the scripts of a release, and the next one may have the missing file
+		h.Set("Cache-Control", "no-cache") // the page refers to one release's scripts, and the next release may add the missing file
 	}
 	http.ServeContent(w, r, "", file.info.ModTime(), io.NewSectionReader(reader{r.Context(), file.File}, 0, file.info.Size()))
 }

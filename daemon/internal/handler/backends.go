@@ -31,7 +31,7 @@ func backendsOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport)
 			id := b.ID(p.Name)
 			override := s.Overrides.Backends[id]
 			override.KeepSessions = s.State.Admin[id].KeepSessions
-			health := s.State.HealthOf(id) // omits those that are up for a moment after a start
+			health := s.State.HealthOf(id) // omits backends that were only just started and are already up
 			if health == lb.Unknown && (p.Check == nil || probed[id].Health == lb.Up) {
 				health = lb.Up
 			}
@@ -107,13 +107,13 @@ func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
 	return h.String()
 }
 
-// usable reports whether a backend may get new requests. A busy one does if no other is up.
+// usable reports whether a backend may get new requests. A busy backend counts, because it gets them if no other is up.
 func usable(b admin.Backend) bool {
 	v := factsOf(b).Verdict()
 	return v == state.Usable || v == state.Busy || b.Ejected != nil && b.Ejected.Serves
 }
 
-// factsOf returns a backend for state.Select. It counts as ejected if no worker uses it.
+// factsOf converts a backend to the input of state.Select. It counts as ejected only if all workers have ejected it.
 func factsOf(b admin.Backend) state.Backend {
 	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Primary: b.Primary, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
 		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of}
@@ -233,9 +233,9 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 	return all
 }
 
-// relateProblems sets PartOf where one fault shows in several problems. The first backend that is down stands for the others that
-// fail in the same way, for the same server in other pools, and for its pool if nothing else is left in it. Its problem has the
-// cause and the fix. A source of backends that fails stands for the pools that it leaves empty.
+// relateProblems sets PartOf where one fault causes several problems. The first backend that is down carries the cause
+// and the fix. Other problems point to it: backends that fail in the same way, the same server in other pools, and its
+// pool if no usable backend is left. Likewise, pools that a failing discovery source leaves empty point to that source.
 func relateProblems(s *admin.Status) {
 	first := map[[2]string]string{}
 	firstOf := func(group, key, subject string) string {
@@ -267,11 +267,12 @@ func relateProblems(s *admin.Status) {
 // kindUnusable is the kind of problem that a pool has if it cannot serve.
 const kindUnusable = "unusable"
 
-// returnTime is how long a backend may stay down after the end of its drain, beside the time that its checks need.
+// returnTime is how long an undrained backend may stay down before that is a problem, on top of the time that its
+// checks need.
 const returnTime = 10 * time.Second
 
-// awaitChecks turns the problems of backends that have just been undrained into notes. A deploy restarts a drained server and
-// undrains it at once, and then the result of the check is still that of the restart.
+// awaitChecks turns the problems of freshly undrained backends into notes. A deploy restarts a drained server and
+// undrains it at once, when its health check still shows the failure from the restart.
 func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.Time) {
 	undrained := map[string]time.Time{}
 	for _, e := range events {

@@ -22,8 +22,9 @@ type backupPart struct {
 	restore func(ctx context.Context, state json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error)
 }
 
-// backupParts lists the parts in the order of a restore: the document needs the certificates and the files, and
-// the overrides need the backends of the document. objects has the document for a backup, and receives that of a restore.
+// backupParts lists the parts in the order in which they are restored. The shared configuration needs the certificates
+// and files, and the overrides need its backends. objects supplies the shared configuration for a backup, and collects
+// it during a restore.
 func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 	return []backupPart{
 		{"certificates", func() any { return c.parts.Certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
@@ -90,7 +91,7 @@ func (c adminHandler) Restore(ctx context.Context, b admin.Backup, a api.ChangeO
 			}
 			if p.name == "document" {
 				done = result
-				how.Match = "" // it was the generation before this change
+				how.Match = "" // Match named the generation that this change replaced
 			}
 		}
 		if a.DryRun {

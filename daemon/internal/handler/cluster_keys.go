@@ -21,7 +21,7 @@ import (
 // the tags of tunnel packets and the keys of session tickets. It writes the file first, so
 // that a restart uses the same keys.
 type Keyring struct {
-	File    string // cluster.key_file; "": there is none
+	File    string // cluster.key_file, or "" if there is none
 	Cluster *cluster.Cluster
 	Changed func([]cluster.Key) // receives the keys after the cluster uses them
 	Note    func(lb.Event)
@@ -112,8 +112,8 @@ func (r *Keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, err
 
 func short(key string) string { return key[:min(len(key), 16)] }
 
-// nodesWhere lists the nodes whose keys match. It includes dead nodes, because a node
-// without a common key could not rejoin, but no nodes that left.
+// nodesWhere lists the nodes whose key names satisfy so. It includes dead nodes, because they could not rejoin without
+// a common key, but not nodes that have left.
 func (r *Keyring) nodesWhere(so func([]string) bool) (names []string) {
 	states := map[string]api.PeerState{}
 	for _, m := range r.Cluster.Peers() {

@@ -12,34 +12,36 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// With Rate.InFlight, a request has a lease at the owners of its key. It gets the lease as it passes
-// a rate (rates.go), and releases it at its end. Each sweep renews the lease at the current
-// owners. So a new owner soon counts the requests that began before it, and the requests of a dead
-// node stop counting.
+// With Rate.InFlight, each request holds a lease at the owners of its key. It acquires the lease in the same way as it
+// passes a rate limit (rates.go), and releases it when it ends. Each sweep renews the lease at the current owners. A
+// new owner therefore soon counts the requests that began before it took over, and a dead node's requests stop
+// counting.
 
 const (
 	// leaseTime is how long an owner counts a request without a renewal.
 	leaseTime = 3 * engine.SweepEvery
-	// maxLeases is how many requests of other nodes a process counts. It permits further ones.
+	// maxLeases is how many requests from other nodes a process counts. Further requests are allowed without being
+	// counted.
 	maxLeases = 1 << 18
 )
 
-// methodLease is the method of requests by which a node acquires, renews and releases leases. Each
-// has a key, an ID, and the limit for a new lease or one of the values below.
+// methodLease is the request method with which a node acquires, renews and releases leases. Each record holds a key, a
+// lease ID, and either the limit (for a new lease), renewLease or releaseLease.
 const methodLease = "LEASE"
 
 const renewLease, releaseLease = 0, -1
 
-// leaseRejected is the wait for a request above the limit. The end of another request is unknown.
+// leaseRejected is the wait reported for a request above the limit. It is nominal, because nobody knows when another
+// request will end.
 const leaseRejected = time.Nanosecond
 
 // lease is a request in progress that a filter limits.
 type lease struct {
 	key, id uint64
 	owners  []*peers.Node // other nodes that may count it
-	owned   stock.Use     // if this node is an owner
-	shared  stock.Use     // in the share of this node
-	granted bool          // by all owners
+	owned   stock.Use     // the permit, if this node is an owner
+	shared  stock.Use     // the permit in this node's share of the limit
+	granted bool          // all owners have granted the lease
 	thread  *thread
 }
 
@@ -60,7 +62,8 @@ func (l *lease) Release() {
 	}
 }
 
-// acquireOnce counts a use unless it is counted already, and returns 0 or leaseRejected. The limit 0 is none.
+// acquireOnce acquires a permit unless *use already holds one, and returns 0 or leaseRejected. A limit of 0 means no
+// limit.
 func acquireOnce(t *quota.Table, use *stock.Use, key uint64, limit int) time.Duration {
 	ok := true
 	if *use == 0 {
@@ -83,7 +86,7 @@ func (t *thread) renewLeases() {
 	}
 }
 
-// renew renews a lease at the owners of its key, and releases it at other nodes.
+// renew renews a lease at the current owners of its key, and releases it at former owners.
 func (t *thread) renew(l *lease) {
 	q := rateCheck{rate: stock.Rate{Key: l.key}}
 	q.findOwners(t.limiter.peers.Nodes(), t.Loop.Now())
@@ -150,8 +153,8 @@ func (g *grantedLeases) apply(t *quota.Table, r limitRecord, now time.Duration) 
 	return 0
 }
 
-// expire ends the leases without a renewal. A proxy that drains ends all, because its successor gets
-// their renewals and releases.
+// expire ends the leases that were not renewed in time. A draining proxy ends all leases, because their renewals and
+// releases now go to its successor.
 func (g *grantedLeases) expire(t *quota.Table, now time.Duration, drains bool) {
 	g.Mu.Lock()
 	defer g.Mu.Unlock()

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Limiter applies the limits of filters with the function Rate to all nodes together.
+// Limiter enforces the limits of filters that have a Rate function, counting across all nodes.
 type Limiter struct {
 	RateWait     time.Duration // see DefaultRateWait
 	OwnerSilence time.Duration // see defaultOwnerSilence
@@ -33,7 +33,7 @@ type thread struct {
 	limiter     *Limiter
 	rateBatches []*rateBatch        // to be sent at the end of this turn
 	rateChecks  int                 // requests that wait for the owners of their keys
-	leases      map[*lease]struct{} // of the requests in progress
+	leases      map[*lease]struct{} // leases held by requests in progress
 }
 
 // New adds a limiter to an engine that does not run yet.
@@ -50,7 +50,7 @@ func New(en *engine.Engine, channel *peers.Channel) *Limiter {
 	return l
 }
 
-// Run ends the leases of dead nodes until ctx ends.
+// Run expires the leases that dead nodes no longer renew, until ctx is done.
 func (l *Limiter) Run(ctx context.Context) {
 	for pause := l.threads[0].Engine.NewPacer(); pause.Wait(ctx, engine.SweepEvery, false); {
 		l.expireLeases()
@@ -82,7 +82,7 @@ type rateStage struct {
 	rate    func(*l7.Session) stock.Rate
 }
 
-// Request counts the request. It takes one that is above the limit or waits for another node.
+// Request counts the request. It returns true if the request is rejected, delayed or waiting for another node.
 func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
 	t := s.limiter.threads[x.Thread.Index]
 	q := rateCheck{x: x, thread: t, filter: s.name}
@@ -104,7 +104,7 @@ func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
 	return true
 }
 
-// enforce reports whether it has rejected or delayed the request. rejection may be nil.
+// enforce applies the result, and reports whether the request was rejected or delayed. rejection may be nil.
 func (q *rateCheck) enforce(rejection *l7.Error) (taken bool) {
 	if rejection == nil {
 		_ = q.rate.Enforce(&q.x.Session, q.filter, q.delay, nil) // it returns only the rejection
@@ -117,7 +117,7 @@ func (q *rateCheck) enforce(rejection *l7.Error) (taken bool) {
 	return true
 }
 
-// Response takes no response.
+// Response does nothing.
 func (s *rateStage) Response(*engine.Exchange) (taken bool) { return false }
 
 // rateError returns nil for a request that the owners have allowed.

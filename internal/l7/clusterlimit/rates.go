@@ -20,47 +20,47 @@ import (
 //
 //	client ── rateStage ── rateBatch ══ TLS ══ countForNode ── quota.Table of the owner
 //
-// If the owner does not answer within RateWait, the node counts the request in its own share of the
-// rate. A busy owner is late as well, and it may have given the whole rate to others. So until
-// OwnerSilence, only a request that finds the share unused continues, and the others wait. A late owner
-// then causes no wrong rejection, and at most one further request of a burst on each node.
+// If the owner does not answer within RateWait, the node counts the request against its own share of the rate. But the
+// owner may merely be busy, and may have given the whole rate to other nodes. So until OwnerSilence has passed, a
+// request continues only if it finds the share unused, and the others wait. A late owner thus causes no wrong
+// rejection, and lets at most one extra request of a burst through on each node.
 //
-// The nodes notice a change of the members at different times. So for some time after it, the
-// former and the new owner of a key must both allow a request. They are asked in the order of their
-// names: one of them counts the requests of all nodes, and no request uses up the count of one owner
-// while another request does so at the other.
+// The nodes notice a membership change at different times. So for a while after one, both the former and the new owner
+// of a key must allow a request. They are asked in the order of their names. That way one of them sees the requests of
+// all nodes, and two requests cannot each use up the last permit at a different owner.
 
 const (
 	// DefaultRateWait is the time after which an owner is late.
 	DefaultRateWait = 5 * time.Millisecond
-	// defaultOwnerSilence is the further time after which no request waits for its answer.
+	// defaultOwnerSilence is how much longer requests wait for a late owner before they give up on it.
 	defaultOwnerSilence = 200 * time.Millisecond
 	// MaxRateBatch is the number of requests that one message to an owner counts.
 	MaxRateBatch = 128
-	// maxRateChecks is how many requests of a thread wait for owners. Others use the share.
+	// maxRateChecks is how many of a thread's requests may wait for owners. Further requests use this node's share.
 	maxRateChecks = 8192
 	// settleTime is how long the nodes may disagree about the members.
 	settleTime = 3 * time.Second
 )
 
-// rateCheck is the way of a request through the owners of its key.
+// rateCheck tracks a request while the owners of its key are asked in turn.
 type rateCheck struct {
-	x       *engine.Exchange
-	thread  *thread
-	filter  string            // its name
-	resume  func(then func()) // of the exchange, while it waits
-	rate    stock.Rate
-	delay   time.Duration // the longest that an owner has set so far
-	lease   *lease        // that the owners have to grant before they count the rate; nil if they count the rate
-	nodes   int           // in the cluster
+	x      *engine.Exchange
+	thread *thread
+	filter string            // the filter's name
+	resume func(then func()) // resumes the suspended exchange
+	rate   stock.Rate
+	delay  time.Duration // the longest delay that an owner has imposed so far
+	// lease must be granted by the owners before they count the rate. It is nil once they are counting the rate.
+	lease   *lease
+	nodes   int // number of nodes in the cluster
 	current *peers.Node
-	owners  [peers.MaxFormerNodes + 1]*peers.Node // by name
+	owners  [peers.MaxFormerNodes + 1]*peers.Node // sorted by name
 	next    int
-	count   int // of owners
+	count   int // number of entries in owners
 }
 
-// findOwners sets the owners of the key. Those before a change count as long as requests from
-// before it matter. A node without others owns all keys.
+// findOwners sets the owners of the key. A former owner is included for as long as the requests that it counted still
+// affect the limit. A node without peers owns all keys.
 func (q *rateCheck) findOwners(c *peers.Set, now time.Duration) {
 	if c != nil {
 		q.addOwners(c, now)
@@ -107,14 +107,15 @@ func (q *rateCheck) reserve(r stock.Rate) time.Duration {
 	return q.thread.limiter.table.Reserve(r.Key, q.thread.Loop.Time(), r.Interval, r.Tolerance+r.Wait)
 }
 
-// noteDelay reads a result of quota.Table.Reserve for r, and returns how long a rejected client has to wait, or 0.
+// noteDelay records the delay in a result of quota.Table.Reserve for r. It returns how long a rejected client has to
+// wait, or 0 if the request is allowed.
 func (q *rateCheck) noteDelay(r stock.Rate, result time.Duration) (wait time.Duration) {
 	q.delay = max(q.delay, min(-result-r.Tolerance, r.Wait))
 	return max(0, result)
 }
 
-// rateAtOwner returns the rate that the next owner applies. Requests reach a second owner in another
-// order. With half an interval more, it allows all of a burst that the first one has allowed.
+// rateAtOwner returns the rate that the next owner applies. Requests may reach a second owner in a different order, so
+// it gets half an interval of extra tolerance. It then allows every burst that the first owner allowed.
 func (q *rateCheck) rateAtOwner() stock.Rate {
 	r := q.rate
 	if q.next > 0 {
@@ -147,8 +148,8 @@ func (q *rateCheck) take() (wait time.Duration, decided bool) {
 	return q.take()
 }
 
-// withoutAnswer counts the request in the share of this node if the owner of its key is silent. A
-// former owner is not necessary.
+// withoutAnswer handles an owner that does not answer. If it is the current owner, the request is counted against this
+// node's share. A silent former owner is skipped.
 func (q *rateCheck) withoutAnswer(n *peers.Node) time.Duration {
 	if n != q.current {
 		return 0
@@ -162,7 +163,8 @@ func (q *rateCheck) withoutAnswer(n *peers.Node) time.Duration {
 
 func (q *rateCheck) report(event string) { q.x.Session.Count(q.filter, event) }
 
-// takeUnusedShare counts the request in the share of this node, if that has no other recent request.
+// takeUnusedShare counts the request against this node's share, but only if no other recent request has used the share.
+// It reports whether it did.
 func (q *rateCheck) takeUnusedShare() bool {
 	if q.lease != nil {
 		return acquireOnce(q.thread.limiter.table, &q.lease.shared, ^q.rate.Key, 1) == 0
@@ -204,7 +206,7 @@ func (q *rateCheck) proceed(wait time.Duration) {
 	})
 }
 
-// rateBatch has the requests of one turn of the loop that the same node counts.
+// rateBatch collects the requests from one turn of the loop that go to the same owner.
 type rateBatch struct {
 	thread *thread
 	node   *peers.Node
@@ -326,8 +328,7 @@ func (l *Limiter) countForNode(x *engine.Exchange, text string) {
 	peers.Answer(x, base64.RawURLEncoding.EncodeToString(waits))
 }
 
-// shareOf returns the part of the rate that each of n nodes may use without the owner. The number of
-// requests at once is rounded up.
+// shareOf returns the part of the rate that each of n nodes may use without the owner. The burst is rounded up.
 func shareOf(r stock.Rate, n int) stock.Rate {
 	nodes := time.Duration(max(1, n))
 	burst := r.Tolerance/r.Interval + 1

@@ -43,7 +43,7 @@ type rewriteSettings struct {
 // spelling: /%61pi/x and //api/x are below /api. Paths without a match are
 // unchanged. Routes and other filters see the path that the client sent.
 //
-// The URLs in the fields of requests and responses follow, see rewrite_urls.go.
+// URLs in request and response headers are rewritten to match, see rewrite_urls.go.
 func rewrite(n config.Node) (l7.Filter, error) {
 	var c rewriteSettings
 	if err := n.Decode(&c); err != nil {
@@ -80,12 +80,12 @@ func rewrite(n config.Node) (l7.Filter, error) {
 	return f, nil
 }
 
-// compileTo compiles the path in the setting to.
+// compileTo compiles the path part of the "to" setting.
 func compileTo(n config.Node, path string, forPrefix bool) (*placeholder.Template, error) {
 	if forPrefix {
 		return n.Template(path, placeholder.Use{Into: placeholder.BackendPath})
 	}
-	// With braces, the text of a placeholder cannot continue the name of a group.
+	// Turn $1 into ${1}, so that text from a following placeholder cannot extend the group's name.
 	braced := reference.ReplaceAllStringFunc(path, func(ref string) string {
 		if ref == "$$" || ref[1] == '{' {
 			return ref
@@ -104,13 +104,13 @@ type rewriter struct {
 	requests l7.Local[rewritten]
 }
 
-// rewritten has the URL of a request before and after the filter.
+// rewritten holds a request's URL before and after the filter.
 type rewritten struct {
 	scheme, publicHost string // as the backend gets them in X-Forwarded-Proto and X-Forwarded-Host
 	host, path         string
 	newHost, newPath   string
-	to                 string       // the setting, with the values of this request
-	pool               *config.Pool // known with the response
+	to                 string       // the "to" setting, expanded for this request
+	pool               *config.Pool // set in the Response phase
 }
 
 func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
@@ -135,7 +135,7 @@ func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 	return w.rewriteFields(u, r)
 }
 
-// forward returns the backend's path for that of a client.
+// forward maps a client's path to the path that the backend gets.
 func (w *rewriter) forward(u *rewritten, path string) string {
 	if w.path != nil && strings.HasPrefix(path, "/") { // not the * of OPTIONS
 		if changed := w.path(path, u.to); changed != path {
@@ -181,7 +181,7 @@ func pathRewriter(n config.Node, c *rewriteSettings, to string) (func(path, to s
 	return func(path, to string) string { return replaceRegex(path, re, to) }, nil
 }
 
-// marked finds the ~ that marks a pattern in a condition, and in nginx.
+// marked matches the leading ~ with which conditions, and nginx, mark a regular expression.
 var marked = regexp.MustCompile(`^~(?:[ ^/]|\*[ ^/]|\(\?)`)
 
 // compileRegex compiles the setting regex of a filter.
@@ -219,7 +219,7 @@ func replacePrefix(path, prefix, to string) string {
 // canonical one, which also has the escapes of reserved characters decoded.
 func replaceRegex(path string, re *regexp.Regexp, to string) string {
 	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
-		if re.MatchString(spelling) { // without an allocation; replacing copies
+		if re.MatchString(spelling) { // matching allocates nothing, unlike replacing
 			return re.ReplaceAllString(spelling, to)
 		}
 	}

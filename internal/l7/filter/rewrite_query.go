@@ -26,7 +26,7 @@ type queryEdits struct {
 
 // queryRewriter changes the query that the backend gets.
 type queryRewriter struct {
-	to      []queryPiece // of the query in the setting to; nil: that has none
+	to      []queryPiece // the query part of the "to" setting; nil if it has none
 	prefix  string
 	pattern *regexp.Regexp          // nil with a prefix
 	removed []string                // also the names in set
@@ -36,7 +36,7 @@ type queryRewriter struct {
 // queryPiece is a text, and the group of the filter's regex after it.
 type queryPiece struct {
 	text  *placeholder.Template
-	group int // -1: none
+	group int // -1 if no group follows
 }
 
 // target returns the backend's path with its new query.
@@ -67,8 +67,8 @@ func (q *queryRewriter) target(s *l7.Session, u *rewritten, query string) (strin
 	return u.newPath + "?" + strings.Join(parts, "&"), nil
 }
 
-// match reports whether the query in the setting to applies to a path. It also returns the spelling that the regex
-// matches, as in replaceRegex, and the indices of its groups.
+// match reports whether the query in the "to" setting applies to a path. It also returns the spelling of the path that
+// the regex matches, as in replaceRegex, and the indices of its groups.
 func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bool) {
 	switch {
 	case q.to == nil:
@@ -87,7 +87,7 @@ func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bo
 // asValue escapes the characters that are plain in a path, and have a meaning in a query.
 var asValue = strings.NewReplacer("&", "%26", ";", "%3B", "=", "%3D", "+", "%2B", "#", "%23")
 
-// expand returns the query in the setting to, without its "?".
+// expand returns the expanded query of the "to" setting, without its "?".
 func (q *queryRewriter) expand(s *l7.Session, path string, groups []int) (string, error) {
 	var b strings.Builder
 	for _, p := range q.to {
@@ -103,12 +103,13 @@ func (q *queryRewriter) expand(s *l7.Session, path string, groups []int) (string
 	return b.String()[1:], nil
 }
 
-// withoutRemoved returns the text between two "&" without the removed parameters. Some backends also begin one after ";".
+// withoutRemoved drops the removed parameters from the text between two "&". That text may hold several, because some
+// backends also start a parameter after ";".
 func (q *queryRewriter) withoutRemoved(text string) string {
 	var kept []string
 	for p := range urlquery.Parameters(text, true) {
 		switch isRemoved := q.removes(p.Name); {
-		case isRemoved && kept == nil: // for the other backends, the rest is its value
+		case isRemoved && kept == nil: // backends that do not split at ";" read the rest as its value
 			return ""
 		case isRemoved:
 		case len(p.Text) == len(text):
@@ -120,8 +121,8 @@ func (q *queryRewriter) withoutRemoved(text string) string {
 	return strings.Join(kept, ";")
 }
 
-// removes reports whether some backend reads the name of a parameter as a removed one. ASP.NET ignores the case, a[] is
-// a for PHP, Rails and Express, and PHP also ends a name at a zero byte and reads a.b as a_b.
+// removes reports whether any backend would read this parameter name as one of the removed names. ASP.NET ignores case.
+// PHP, Rails and Express read a[] as a. PHP also ends a name at a zero byte, and reads a.b as a_b.
 func (q *queryRewriter) removes(written string) bool {
 	var memory [64]byte
 	name, _, _ := strings.Cut(strings.TrimLeft(urlquery.DecodeIn(memory[:], written), " "), "\x00")
@@ -133,7 +134,7 @@ func (q *queryRewriter) removes(written string) bool {
 
 var asInPHP = strings.NewReplacer(".", "_", " ", "_", "[", "_")
 
-// newQueryRewriter returns nil if queries are unchanged. to is the end of that setting from its "?" on.
+// newQueryRewriter returns nil if queries are unchanged. to is the part of the "to" setting from its "?" onwards.
 func newQueryRewriter(n config.Node, c *rewriteSettings, to string) (*queryRewriter, error) {
 	names := slices.Sorted(maps.Keys(c.Query.Set))
 	q := &queryRewriter{prefix: c.Prefix, removed: slices.Concat(c.Query.Remove, names)}
@@ -166,7 +167,8 @@ func newQueryRewriter(n config.Node, c *rewriteSettings, to string) (*queryRewri
 	return q, q.compileTo(n.Key("to"), c.Regex, to)
 }
 
-// compileTo splits the query in the setting to at its references to groups, whose texts need other escapes than in a path.
+// compileTo splits the query of the "to" setting at its group references, because the groups' text must be escaped
+// differently in a query than in a path.
 func (q *queryRewriter) compileTo(n config.Node, regex, to string) (err error) {
 	add := func(text string, group int) {
 		t, wrong := n.Template(text, placeholder.Use{Into: placeholder.BackendQuery})

@@ -36,8 +36,8 @@ func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
 	return nil
 }
 
-// forClient returns the client's URL for one of the backend. URLs of other hosts, relative paths,
-// and paths that no request of a client leads to are unchanged.
+// forClient maps a backend's URL to the URL that the client must use. It does not change URLs on other hosts, relative
+// paths, or paths that no client request can reach.
 func (w *rewriter) forClient(u *rewritten, text string) string {
 	url, ok := splitURL(text)
 	switch {
@@ -83,8 +83,9 @@ func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
 	return public, w.settings.Regex == "" || w.forward(u, public) == path
 }
 
-// withoutCommonEnd removes the last segments that two paths share. A regex has no inverse, but most
-// replace the beginning of a path, and the result shows that for one request.
+// withoutCommonEnd removes the trailing segments that two paths share. A regex cannot be inverted, but most just
+// replace the beginning of a path, and this recovers that replacement from one request. For example, /shop/a/b and
+// /v2/a/b give /shop and /v2.
 func withoutCommonEnd(a, b string) (string, string) {
 	for {
 		i, j := strings.LastIndexByte(a, '/'), strings.LastIndexByte(b, '/')
@@ -128,9 +129,8 @@ func (w *rewriter) rewriteFields(u *rewritten, r *l7.Request) error {
 var errDestination = &l7.Error{Status: 403, Source: l7.FromClient, Reason: lb.AccessDenied,
 	Err: errors.New("the Destination is outside the paths that the rewrite filter maps to the backend")}
 
-// forBackend returns the backend's URL for one of the client. ok is false if the URL could name a
-// resource outside the folder that the filter sets. The path is translated for any host, because
-// some backends ignore the host.
+// forBackend maps a client's URL to the backend's URL. ok is false if the URL could name a resource outside the folder
+// that the filter maps to. The path is translated whatever the host is, because some backends ignore the host.
 func (w *rewriter) forBackend(u *rewritten, text string) (_ string, ok bool) {
 	url, ok := splitURL(text)
 	if u.newPath == u.path && !ok {
@@ -161,8 +161,9 @@ func isBackendHost(host, sent string) bool {
 	return len(host) >= len(sent) && strings.EqualFold(host[:len(sent)], sent) && (len(host) == len(sent) || host[len(sent)] == ':')
 }
 
-// namesBackend reports whether a URL has the port of a backend, and its address or the name in the
-// Host that it got. nginx builds its redirects so. Another port can be another service of the host.
+// namesBackend reports whether a URL points straight at a backend, as nginx's redirects do. It must have the backend's
+// port, and either its address or the name from the Host field that it got. A different port may be another service on
+// the same host.
 func (u *rewritten) namesBackend(url urlParts) bool {
 	name, port := cutPort(url.host)
 	if port == "" {

@@ -8,12 +8,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// slowSlots limits the calculations of a process off the loop: bcrypt, and signatures with
-// large keys. The other half of the cores remains for requests. The queue is fair, so wrong
-// credentials delay a valid request by one calculation for each client that sends them.
+// slowSlots limits a process's expensive calculations outside the loop (bcrypt, and signatures with large keys) to half
+// of the cores. The other half remains for requests. The queue is fair, so each client that sends wrong credentials
+// delays a valid request by only one calculation.
 var slowSlots = fairshare.NewGate(max(1, cpuquota.CPUs()/2), maxWaiting)
 
-// maxWaiting limits the requests that wait for slowSlots. Then the client with the most gets a 503.
+// maxWaiting limits the requests that wait for slowSlots. When it is reached, the client with the most waiting requests
+// gets a 503.
 const maxWaiting = 128
 
 // acquireSlowSlot waits for one of slowSlots. Without an error, the caller releases it.

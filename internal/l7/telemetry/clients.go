@@ -10,21 +10,23 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Clients finds the heaviest clients of a thread in 180 KiB, however many there are. Its methods may be called concurrently.
+// Clients tracks a thread's heaviest clients in 180 KiB, however many clients there are. Its methods may be called
+// concurrently.
 type Clients struct {
 	mu      sync.Mutex // guards the fields below; only a report contends for it
 	minutes *[3]clientMinute
 	seed    uint64 // odd, and secret, so that a client cannot select its bucket
 }
 
-// clientMinute has a ranking by requests, by errors and by bytes, of addresses and of networks.
+// clientMinute ranks one minute's addresses and networks, each by requests, by errors and by bytes.
 type clientMinute struct {
-	number   int64 // since 1970
+	number   int64 // minutes since 1970
 	rankings [2][3]ranking
 }
 
-// A ranking applies the algorithm of Misra and Gries to each bucket: a client without an entry wears down the lightest
-// one, and takes it at 0. So heavy clients stay, while a flood of others replaces each other.
+// A ranking applies the Misra-Gries algorithm to each bucket. A client without an entry reduces the weight of the
+// lightest entry, and takes it over when that reaches 0. Heavy clients thus stay, while a flood of light ones only
+// replace each other.
 type ranking [1 << bucketBits][4]clientEntry
 
 const bucketBits = 6
@@ -32,12 +34,13 @@ const bucketBits = 6
 type clientEntry struct {
 	key    uint64
 	weight uint64
-	counts clientCounts // since the client has the entry
+	counts clientCounts // since the client got this entry
 }
 
 type clientCounts [3]uint64 // requests, errors, bytes
 
-// A key is the first half of an IPv6 address, or an IPv4 address behind ipv4Key, which is a prefix of multicast.
+// A key is the upper 64 bits of an IPv6 address, or ipv4Key plus an IPv4 address. ipv4Key is an IPv6 multicast prefix,
+// so the two cannot collide.
 const ipv4Key = 0xffffffff << 32
 
 // Count counts a request, or a connection of a TCP listener, at its end.
@@ -119,7 +122,8 @@ func (c *Clients) Report(now time.Time) stats.Clients {
 	return stats.SumClients(all)
 }
 
-// appendLoads takes the greatest counts of each client, because its entries may have different ages.
+// appendLoads appends the load of each client in the rankings. A client's entries in different rankings may have been
+// counting for different times, so it takes the largest counts.
 func appendLoads(all []stats.ClientLoad, rankings *[3]ranking, bits4, bits6 int) []stats.ClientLoad {
 	greatest := map[uint64]clientCounts{}
 	for by := range rankings {

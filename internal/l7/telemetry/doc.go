@@ -1,6 +1,6 @@
-// Package telemetry shows operators what happened to requests, without slowing these down. An event loop must neither
-// wait for a disk nor allocate for a log line, so each thread writes to memory of its own, and other goroutines
-// collect it.
+// Package telemetry shows operators what happened to requests, without slowing the requests down. An event loop must
+// neither wait for a disk nor allocate for a log line, so each thread writes to its own memory, and other goroutines
+// collect the data.
 //
 // The engine describes each finished request in one Record:
 //

@@ -14,9 +14,10 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// FailedRequests keeps examples of the last failures on one thread, so that an operator can read their errors even if the access
-// log is off. A plain ring would hold only the last second of some scanner. So the examples are grouped by their cause, and
-// errors have other groups than the rejections that any client can provoke. Its methods may be called concurrently.
+// FailedRequests keeps examples of one thread's recent failures, so that an operator can read their errors even if the
+// access log is off. A plain ring would hold only the last second of some scanner's requests. So the examples are
+// grouped by cause, and errors are kept apart from rejections, which any client can provoke. Its methods may be called
+// concurrently.
 type FailedRequests struct {
 	mu                 sync.Mutex // guards the fields below; only a report contends for it
 	errors, rejections failureGroups
@@ -31,7 +32,7 @@ const (
 type failureGroups []failureGroup
 
 type failureGroup struct {
-	route    *config.Route         // nil: the requests had none
+	route    *config.Route         // nil if the requests matched no route
 	examples []stats.FailedRequest // oldest first
 }
 
@@ -124,8 +125,8 @@ func (g *failureGroup) indexOf(r *stats.FailedRequest) int {
 	return -1
 }
 
-// dropExample removes an example from the client that has most, but never the newest one. It spares requests that were repeated
-// in the last minute, because a scanner tries each path only once.
+// dropExample removes an example from the client that has the most, but never the newest one. It prefers to keep
+// requests that were repeated in the last minute, because a scanner tries each path only once.
 func (g *failureGroup) dropExample() {
 	victim, highest := 0, 0
 	for i := range len(g.examples) - 1 {

@@ -77,7 +77,7 @@ func isPlainText(s string) bool {
 	return true
 }
 
-// isPlainByte has the ASCII characters that a JSON string contains without an escape.
+// isPlainByte marks the ASCII characters that need no escape in a JSON string.
 var isPlainByte = func() (t [256]bool) {
 	for c := ' '; c < 0x7f; c++ {
 		t[c] = c != '"' && c != '\\'

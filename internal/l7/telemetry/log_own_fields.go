@@ -17,7 +17,7 @@ const (
 // OwnFields are the fields that filters add to the line of a request.
 type OwnFields []l7.Field
 
-// Set stores a copy of a field, and reports whether the name is valid and has room.
+// Set stores a copy of a field. It reports false if the name is invalid or there are too many fields.
 func (all *OwnFields) Set(name, text string) bool {
 	i := slices.IndexFunc(*all, func(f l7.Field) bool { return f.Name == name })
 	if i < 0 {

@@ -25,28 +25,33 @@ import (
 // Record describes a completed request for the access log and the metrics. Its strings
 // are valid until the exchange is released.
 type Record struct {
-	Start      time.Time
-	Client     netip.AddrPort // port 0: a trusted proxy named the address
-	Proxy      netip.AddrPort // the trusted proxy; invalid: there was none
-	Listener   string
-	Method     string // "" if the parser did not get so far
-	Host       string
-	Target     string
-	Version    l7.Version // 0: the line is for a connection, not a request
-	Status     int        // 0: no response was sent
-	Generated  bool       // the response is not from a backend
-	Reason     lb.Reason
-	Source     l7.Source
-	Route      string
-	Pool       string
-	Backend    string
-	Attempts   int
-	BytesIn    int64 // of the request's body
-	BytesOut   int64 // of the response's body
-	Total      time.Duration
-	Latency    time.Duration // from the end of an upload to the head of the response, so that neither uploads nor streams count as slow; 0 for a connection
-	Connect    time.Duration // time to open the connection of the last attempt; 0: it opened none
-	FirstByte  time.Duration // from the request's head to the response's head, at the backend; 0: no response
+	Start     time.Time
+	Client    netip.AddrPort // the port is 0 if a trusted proxy reported the address
+	Proxy     netip.AddrPort // the trusted proxy in front; invalid if there was none
+	Listener  string
+	Method    string // "" if the parser did not get so far
+	Host      string
+	Target    string
+	Version   l7.Version // 0 if the line describes a connection, not a request
+	Status    int        // 0 if no response was sent
+	Generated bool       // the response is not from a backend
+	Reason    lb.Reason
+	Source    l7.Source
+	Route     string
+	Pool      string
+	Backend   string
+	Attempts  int
+	BytesIn   int64 // request body bytes
+	BytesOut  int64 // response body bytes
+	Total     time.Duration
+	// Latency runs from the end of the upload to the response head, so that neither uploads nor streams count as slow.
+	// It is 0 for a connection.
+	Latency time.Duration
+	// Connect is the time that the last attempt took to open its connection, or 0 if it opened none.
+	Connect time.Duration
+	// FirstByte is the time from sending the request head to the backend until its response head arrived, or 0 if there
+	// was no response.
+	FirstByte  time.Duration
 	Cache      CacheResult
 	Uncached   httpcache.Reason // why the response is not stored
 	GRPCStatus string           // "" if the request is no gRPC call
@@ -56,8 +61,8 @@ type Record struct {
 	UserAgent  string        // only set for the combined format
 	Err        error
 
-	Fields  []*placeholder.Template // of log.fields
-	Session *l7.Session             // has their values
+	Fields  []*placeholder.Template // the templates from log.fields
+	Session *l7.Session             // supplies the values for Fields
 	Redact  Redactor                // parameters to mask in Target, Referer, Err, Fields and Own
 	Own     OwnFields
 }
@@ -85,19 +90,19 @@ type AccessLog struct {
 
 	writing    sync.Mutex    // guards out, the spare buffers and the two fields below
 	sender     syslog.Sender // replaces out if it has a server
-	reportedAt time.Time     // when a failure was last logged
+	reportedAt time.Time     // when a write error was last logged
 
 	Combined atomic.Bool
 	syslog   atomic.Pointer[syslog.Options] // for sender
 }
 
-// buffer has the lines of one thread that are not written yet.
+// buffer holds one thread's lines that have not been written yet.
 type buffer struct {
 	mu           sync.Mutex // guards lines; never held while writing to a file
 	lines        []byte
 	spare        []byte // empty buffer for the next swap
 	dropped      atomic.Uint64
-	cachedSecond int64 // Unix time in cachedTime; only the thread uses both
+	cachedSecond int64 // the Unix second that cachedTime shows; only the owning thread uses these two
 	cachedTime   [20]byte
 	masked       []byte // memory for the texts of one line without their secrets
 	_            [64]byte
@@ -105,7 +110,7 @@ type buffer struct {
 
 const (
 	maxLogBuffer = 512 << 10             // bytes per thread before lines are dropped
-	gatherTime   = 20 * time.Millisecond // delay in which further lines join the same write
+	gatherTime   = 20 * time.Millisecond // wait for further lines before writing
 )
 
 // NewAccessLog starts the goroutine that writes to out. Close ends it.
@@ -231,14 +236,15 @@ func (l *AccessLog) write(lines []byte) (lost int) {
 	} else {
 		lost, err = l.writeFile(lines)
 	}
-	if err != nil && time.Since(l.reportedAt) > time.Minute { // not for each write
+	if err != nil && time.Since(l.reportedAt) > time.Minute { // at most once a minute
 		l.log.Error("write access log", "error", err)
 		l.reportedAt = time.Now()
 	}
 	return lost
 }
 
-// writeFile writes to a pipe in pieces that the kernel does not mix with those of other processes.
+// writeFile writes lines to out. For a pipe, it writes pieces small enough that the kernel does not interleave them
+// with other processes' writes.
 func (l *AccessLog) writeFile(lines []byte) (lost int, err error) {
 	for len(lines) > 0 && err == nil {
 		n := len(lines)
@@ -332,7 +338,7 @@ func (b *buffer) appendLine(dst []byte, o *Record) []byte {
 	return append(dst, "}\n"...)
 }
 
-// mask returns the part of a text that a line has room for, without the secrets in its queries.
+// mask truncates a text to the length allowed in a log line, and masks the secrets in its queries.
 func (b *buffer) mask(o *Record, text string) string {
 	return o.Redact.Text(&b.masked, cutText(text, maxText))
 }
@@ -401,11 +407,11 @@ type CacheResult uint8
 
 const (
 	CacheNone      CacheResult = iota // the route has no cache
-	CacheHit                          // a fresh response was stored
-	CacheStale                        // a stale one was served
-	CacheRefreshed                    // the backend confirmed the stored one
+	CacheHit                          // served a fresh stored response
+	CacheStale                        // served a stale stored response
+	CacheRefreshed                    // the backend revalidated the stored response
 	CacheMiss                         // the request caused a fetch
-	CacheJoined                       // the request waited for the fetch of another one
+	CacheJoined                       // the request waited for another request's fetch
 	CachePass                         // the request went to the backend without the cache
 	CacheResults
 )

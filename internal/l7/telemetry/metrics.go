@@ -15,17 +15,17 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Tally has the request metrics of a thread. Only its loop writes them, and any goroutine
-// may read them: the values are atomic. The loop holds mu to change the map series, and
-// reads it without mu.
+// Tally holds one thread's request metrics. Only the thread's loop writes them. The values are atomic, so any goroutine
+// may read them. The loop holds mu to change the series map, but reads it without mu.
 type Tally struct {
-	_            [64]byte // separates the cache lines of threads
-	mu           sync.Mutex
-	LastSeries   *series // of the last request, which the next one nearly always needs as well
+	_  [64]byte // separates the cache lines of threads
+	mu sync.Mutex
+	// LastSeries is the series of the previous request, which the next request nearly always needs too.
+	LastSeries   *series
 	series       map[seriesKey]*series
 	events       map[eventKey]uint64              // guarded by mu
 	filterEvents map[[2]string]*uint64            // by filter and event; guarded by mu
-	values       map[string]*values               // of filters; guarded by mu
+	values       map[string]*values               // histograms recorded by filters; guarded by mu
 	canaries     map[string]*stats.CanaryOutcomes // by config.Promote.ID; guarded by mu
 	routes       slots[config.Route]
 	hosts        slots[route.HostID]
@@ -33,7 +33,7 @@ type Tally struct {
 	_            [64]byte
 }
 
-// seriesKey has the labels of a series.
+// seriesKey holds the labels of a series.
 type seriesKey struct{ listener, pool string }
 
 // series counts the requests of one listener and pool.
@@ -145,8 +145,8 @@ func (t *Tally) Event(name, label, value, label2, value2 string) {
 	t.events[key]++
 }
 
-// FilterEvent implements l7.Session.Count. The names may point into a request, and a client may have chosen them. So it
-// copies them, and they have their own bound.
+// FilterEvent implements l7.Session.Count. It copies the names, because they may point into a request. A client may
+// have chosen them, so these counters have their own limit.
 func (t *Tally) FilterEvent(filter, event string) {
 	key := [2]string{asLabel(filter), asLabel(event)}
 	t.mu.Lock()

@@ -6,16 +6,17 @@ import (
 	"time"
 )
 
-// Backend has the counters of a backend that each request changes. Threads count in their Batch, so a reader flushes
-// all batches first.
+// Backend holds the per-backend counters that every request updates. Threads count in their own Batch first, so a
+// reader must flush all batches before reading.
 type Backend struct {
 	Requests       atomic.Uint64
 	FirstByteTimes Histogram // time to the response's head
 }
 
-// Batch has the counts of one thread for a few backends, so that its requests write no cache line of other threads.
-// Its size does not depend on the number of backends: the first backend that needs a slot keeps it until Reset, and the
-// others are counted directly. Only the thread may call the methods, except Flush.
+// Batch holds one thread's counts for a few backends, so that its requests do not write to cache lines shared with
+// other threads. Its size does not depend on the number of backends. The first backend that needs a slot keeps it until
+// Reset, and other backends for that slot are counted directly. Only the owning thread may call its methods, except
+// Flush.
 type Batch struct {
 	owners [batchSlots]*Backend // the thread changes them under mu
 
@@ -82,7 +83,7 @@ func (t *Batch) Flush() {
 	}
 }
 
-// Reset is Flush, and frees the slots for the backends that are busy now.
+// Reset flushes the counts and frees all slots, so that the backends that are busy now can take them.
 func (t *Batch) Reset() {
 	t.Flush()
 	t.mu.Lock()

@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Cause describes the outcome without its route, and reports whether that is an error or a rejection. A client that leaves is
-// neither, and nor is a 5xx that the configuration asks for, such as a maintenance page.
+// Cause describes the request's outcome, without its route. failed is true for an error or a rejection. A client that
+// disconnects is neither, and nor is a 5xx that the configuration asks for, such as a maintenance page.
 func (o *Record) Cause() (c stats.Cause, failed bool) {
 	c = stats.Cause{Pool: o.Pool, Backend: o.Backend, Status: o.Status, GRPC: stats.ParseGRPCCode(o.GRPCStatus), Reason: o.Reason}
 	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied
@@ -37,11 +37,12 @@ type failures struct {
 }
 
 type failureKey struct {
-	route *config.Route // nil: the request had none
+	route *config.Route // nil if the request matched no route
 	cause stats.Cause   // without the route's name, which takes time to render
 }
 
-// maxCauses bounds the errors, and likewise the rejections. Once half of them are in use, further causes omit their backend.
+// maxCauses limits the distinct causes of errors, and separately those of rejections. Once half of the limit is used,
+// new causes omit their backend.
 const maxCauses = stats.MaxFailures / 2
 
 // Failed counts a request that has failed on a route, which may be nil.

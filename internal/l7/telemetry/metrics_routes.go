@@ -20,7 +20,7 @@ const anyHost = "*"
 
 // Routed counts a request by its route, which may be nil, and by its host.
 func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
-	var key *config.Route // it outlasts changes of backends, and keeps no pool in memory
+	var key *config.Route // unlike r, the config outlives backend changes and keeps no pool in memory
 	if r != nil {
 		key = r.Config
 	}
@@ -29,21 +29,21 @@ func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
 	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency)
 }
 
-// A key is in one of the probes slots from its hash on.
+// The table uses linear probing: a key is in one of the 16 (probes) slots that start at its hash.
 const (
 	slotBits  = 11
 	slotCount = 1 << slotBits
 	probes    = 16
 )
 
-// slots has the counts of a thread that Breakdowns.Collect has not taken yet, by the address of a part of the configuration.
-// Only keys with recent requests have a slot, so the memory does not depend on the number of routes.
+// slots holds a thread's counts that Breakdowns.Collect has not taken yet, keyed by a pointer into the configuration.
+// Only keys with recent requests occupy a slot, so the memory does not depend on the number of routes.
 //
 // The loop alone fills a slot, and Collect alone frees it, so they need no lock. If Collect frees an idle slot between the
 // lookup and the count of a request, that request counts for the next key in the slot, which is usually the same one.
 type slots[K any] struct {
 	all [slotCount]struct {
-		key    atomic.Pointer[K] // nil: free
+		key    atomic.Pointer[K] // nil if the slot is free
 		counts *counts           // allocated for the first key, and reused
 	}
 	noKey, noRoom counts
@@ -95,7 +95,7 @@ func (c *counts) add(class, bucket int, took time.Duration) {
 // take returns the counts and resets them. It returns false if all are zero.
 func (c *counts) take() (s stats.Series, ok bool) {
 	take := func(n *atomic.Uint64) uint64 {
-		if n.Load() == 0 { // leaves the cache line to the loop
+		if n.Load() == 0 { // avoid a write that would take the cache line from the loop
 			return 0
 		}
 		ok = true
@@ -111,7 +111,8 @@ func (c *counts) take() (s stats.Series, ok bool) {
 	return s, ok
 }
 
-// moveTo moves all counts to sums by name, and frees the slots without any. nameOf also gets the nil key.
+// moveTo moves all counts into sums, keyed by name, and frees the slots that had no requests. nameOf must also accept a
+// nil key.
 func (s *slots[K]) moveTo(sums map[string]*stats.Series, nameOf func(*K, []byte) string) {
 	if more, ok := s.noKey.take(); ok {
 		Entry(sums, nameOf(nil, nil)).Add(&more)

@@ -17,19 +17,19 @@ import (
 // after the end of the process.
 const (
 	recorderMagic    = 0x6c626466
-	recorderVersion  = 1  // of the layout
-	recorderHeader   = 64 // length of the header of the memory, and of the part of a thread, in bytes
+	recorderVersion  = 1  // version of the memory layout
+	recorderHeader   = 64 // bytes in the memory's header, and in each thread's header
 	RecordsPerThread = 64
 	recordLength     = 160                                            // length of a record, in bytes
 	recordText       = 40                                             // offset of the text in a record
-	threadLength     = recorderHeader + RecordsPerThread*recordLength // of the part of a thread
+	threadLength     = recorderHeader + RecordsPerThread*recordLength // bytes for each thread
 )
 
 // RecorderSize returns the size of a recorder in bytes.
 func RecorderSize(threads int) int { return recorderHeader + threads*threadLength }
 
-// Recorder is the part of one thread: counters, followed by a ring of records. The zero
-// value records nothing.
+// Recorder is one thread's part of the flight recorder: counters, followed by a ring of records. The zero value records
+// nothing.
 type Recorder struct {
 	mem    []byte
 	begun  uint64
@@ -54,7 +54,7 @@ func NewRecorders(mem []byte, threads int) []Recorder {
 	return all
 }
 
-// Begin records the start of a request and returns its number; 0: nothing is recorded.
+// Begin records the start of a request and returns its number, or 0 if recording is off.
 func (f *Recorder) Begin(s *l7.Session) uint64 {
 	if f.mem == nil {
 		return 0

@@ -16,8 +16,8 @@ import (
 // mask replaces a secret, as in the conventions of OpenTelemetry.
 const mask = "REDACTED"
 
-// defaultSecrets are the names for which the word default stands: those of OAuth, SAML, CAS, signed URLs and common APIs.
-// docs/reference/log.md lists them.
+// defaultSecrets are the parameter names that "default" stands for in log.redact. They cover OAuth, SAML, CAS, signed
+// URLs and common APIs. docs/reference/log.md lists them.
 var defaultSecrets = []string{
 	"*token*", "*passw*", "*secret*", "*signature*", "*credential*", "*key", "*assertion", "*jwt", "*sessionid",
 	"auth", "authorization", "code", "code_verifier", "otp", "pass", "pwd", "samlresponse", "session", "session_id", "sig", "ticket",
@@ -37,15 +37,16 @@ func NewRedactor(patterns []string) Redactor {
 // Text returns a text without its secrets. If it has any, the result is appended to *memory, and is valid until that is
 // overwritten. A text without a query costs one search for "?".
 //
-// A query lasts from a "?" to the end of its line. A name also begins after the separators that only some backends accept,
-// and after those of a URL within a value, as in next=%2Fa%3Ftoken%3D1. A secret ends only at "&" or at white space.
+// A query runs from a "?" to the end of its line. A parameter name also starts after separators that only some backends
+// accept, and after the escaped separators of a URL inside a value, as in next=%2Fa%3Ftoken%3D1. A secret ends only at
+// "&" or at white space.
 func (n Redactor) Text(memory *[]byte, text string) string {
 	at := strings.IndexByte(text, '?')
 	if at < 0 || n.list == nil {
 		return text
 	}
 	out, copied := *memory, 0
-	for name := at; at < len(text); { // name is the start of the current name; -1: within a value
+	for name := at; at < len(text); { // name is the start of the current name, or -1 inside a value
 		c, size := urlquery.FirstByte(text[at:])
 		switch at += size; {
 		case c == '?' || c == '&' || c == ';' || c == '#':

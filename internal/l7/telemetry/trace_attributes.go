@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// appendSpanName appends the name, and opens the attributes with the method. Unknown methods are
-// replaced, because stores of traces index both and clients can invent any number of them.
+// appendSpanName appends the span's name, and opens its attribute list with the method. Unknown methods are replaced,
+// because trace stores index both values and clients can invent any number of methods.
 func appendSpanName(dst []byte, method, pattern string) []byte {
 	name, original := method, ""
 	switch method {

@@ -63,8 +63,8 @@ func decodeLowerHex(dst []byte, s string) bool {
 	return true
 }
 
-// AppendTo appends the value of traceparent. It has no flag but "sampled" (section 3.2.2.5.2),
-// because some receivers discard a field with others: findings/traces-of-python-end-at-java-and-go.sh.
+// AppendTo appends the value of traceparent. It sets no flag other than "sampled" (section 3.2.2.5.2), because some
+// receivers discard a field with other flags. See findings/traces-of-python-end-at-java-and-go.sh.
 func (c TraceContext) AppendTo(dst []byte) []byte {
 	dst = hex.AppendEncode(append(dst, "00-"...), c.Trace[:])
 	dst = hex.AppendEncode(append(dst, '-'), c.Span[:])

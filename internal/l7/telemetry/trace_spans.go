@@ -17,7 +17,7 @@ import (
 // follow the semantic conventions of OpenTelemetry for HTTP spans. Queries are omitted, because they may
 // contain secrets.
 
-// Span has what the spans of requests and attempts have in common.
+// Span holds the fields that request spans and attempt spans share.
 type Span struct {
 	Session    *l7.Session
 	Trace      [16]byte
