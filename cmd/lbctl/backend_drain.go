@@ -31,7 +31,7 @@ const nodeFlagHelp = "limit the change to the node with this `name`"
 // backendDrain returns the command "drain" or "undrain".
 func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Command {
 	var node string
-	var unreachable []string // at the last reading of the progress
+	var unreachable []string // nodes that were unreachable at the last progress check
 	cmd := command(drainable{
 		noun: "backend", arg: "POOL/ADDRESS", complete: c.completeBackend, forcible: true,
 		drain: "Stop new requests to a backend; those in progress can finish", long: backendDrainHelp,
@@ -144,12 +144,12 @@ func onNode(name string) string {
 	return " on " + name
 }
 
-// override sends an override, and warns of the nodes that it cannot reach.
+// override sends an override, and warns about nodes that it cannot reach.
 func (c *ctl) override(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	if err := c.client().SetBackendOverride(ctx, o, a); err != nil || o.Node != "" {
 		return err
 	}
-	all, _ := c.client().BackendDrain(ctx, o.ID.String()) // the change is complete, also without the warning
+	all, _ := c.client().BackendDrain(ctx, o.ID.String()) // the change has succeeded even if this fails
 	var unreachable []string
 	for _, p := range all {
 		if p.State == api.DrainUnreachable {

@@ -28,8 +28,8 @@ const maxWarmed = 100_000
 // warmed is the result of one URL.
 type warmed struct {
 	URL    string        `json:"url"`
-	Status int           `json:"status,omitempty"` // 0: there was no response
-	Cache  string        `json:"cache,omitempty"`  // hit | stored | refreshed | passed, or "not stored: REASON"; "": the filter hides it
+	Status int           `json:"status,omitempty"` // 0 if there was no response
+	Cache  string        `json:"cache,omitempty"`  // hit | stored | refreshed | passed, "not stored: REASON", or "" if Cache-Status is off
 	Bytes  int64         `json:"bytes"`
 	Took   time.Duration `json:"took_ns"`
 	Error  string        `json:"error,omitempty"`
@@ -38,7 +38,7 @@ type warmed struct {
 // warmer requests URLs from the listeners of this node.
 type warmer struct {
 	listeners []admin.Listener
-	name      string // of the listener for all URLs; "": selected by scheme and port
+	name      string // the listener for all URLs; "" selects one by scheme and port
 	header    map[string]string
 	timeout   time.Duration
 	clients   sync.Map // *http.Client by listener
@@ -128,7 +128,7 @@ func (w *warmer) request(ctx context.Context, text string) warmed {
 	out.Took = time.Since(began)
 	if err != nil {
 		if u := (*url.Error)(nil); errors.As(err, &u) {
-			err = u.Err // the URL stands beside it
+			err = u.Err // the output already shows the URL
 		}
 		out.Error = err.Error()
 	}

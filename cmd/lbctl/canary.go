@@ -30,7 +30,7 @@ func (c *ctl) canaryCommand(action, short, result string) *cobra.Command {
 			if err := c.client().CommandCanary(ctx, o, api.ChangeOptions{}); err != nil {
 				return err
 			}
-			s, _ := c.client().Status(ctx) // the command is complete, also without the warning
+			s, _ := c.client().Status(ctx) // the command has succeeded even if this fails
 			c.warnOfUnreachable(s.Unreachable)
 			where := ""
 			if len(s.Unreachable) > 0 {

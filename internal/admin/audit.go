@@ -28,10 +28,11 @@ type AuditEntry struct {
 	Method     string    `json:"method"`
 	Path       string    `json:"path"`
 	Subject    string    `json:"subject,omitempty"`    // such as "backend app/10.0.0.1:80" or "config"
-	Body       any       `json:"body,omitempty"`       // the request; of a document, its size and digest
+	Body       any       `json:"body,omitempty"`       // the request body; for a configuration, only its size and digest
 	Generation string    `json:"generation,omitempty"` // result of the change
 	DryRun     bool      `json:"dry_run,omitempty"`
-	Rejected   string    `json:"refused,omitempty"` // error; "": the change was applied. Other builds read this key from the same file.
+	// Rejected is the error, or "" if the change was applied. Other builds read its JSON key from the same file.
+	Rejected string `json:"refused,omitempty"`
 }
 
 // AuditLog is a bounded log of changes, with one JSON object per line. A full file is
@@ -40,7 +41,7 @@ type AuditLog struct {
 	path string
 
 	mu   sync.Mutex // guards the fields below, and the files
-	file *os.File   // nil: not open yet, or it failed
+	file *os.File   // nil until opened, and after an error
 	size int64
 }
 

@@ -10,14 +10,14 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// BackupVersion is the format of a Backup. A change that an earlier lbd cannot read increases it.
+// BackupVersion is the format version of a Backup. Increment it for any change that an earlier lbd cannot read.
 const BackupVersion = 1
 
-// Backup is the state of a cluster, without the settings of its nodes. It has secrets.
+// Backup is the state of a cluster, without the settings of its nodes. It contains secrets.
 type Backup struct {
 	Version int                        `json:"version"`
 	Time    time.Time                  `json:"time"`
-	Node    string                     `json:"node"`  // that made it
+	Node    string                     `json:"node"`  // the node that made the backup
 	Parts   map[string]json.RawMessage `json:"parts"` // document, files, overrides and replicated records
 }
 

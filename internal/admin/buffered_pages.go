@@ -15,9 +15,8 @@ const (
 	leastPerSec = 1 << 20 // minimum bytes per second of a client after pageTime
 )
 
-// bufferPages stores each page of a handler in memory, and sends it after the handler has
-// returned. A slow client therefore occupies memory, but no place in the handler, which
-// bounds the number of concurrent pages.
+// bufferPages buffers each response in memory, and sends it after the handler has returned. A slow client then occupies
+// only memory, and not one of the handler's limited slots for concurrent requests.
 func bufferPages(next http.Handler) http.Handler {
 	var held atomic.Int64
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

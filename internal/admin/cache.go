@@ -5,9 +5,9 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Cache describes the HTTP cache of a node. Its counters include ended workers.
+// Cache describes a node's HTTP cache. Its counters include workers that have exited.
 type Cache struct {
-	Memory         int64          `json:"memory"` // bytes for stored responses; 0: no route has the filter cache
+	Memory         int64          `json:"memory"` // bytes for stored responses; 0 if no route uses the cache
 	Used           int64          `json:"used"`   // bytes of Memory in use
 	Objects        int64          `json:"objects"`
 	EvictedObjects int64          `json:"evicted_objects"`
@@ -16,13 +16,13 @@ type Cache struct {
 	Reasons        []CacheReason  `json:"reasons"` // the most frequent one first
 }
 
-// CacheTraffic counts the requests of a listener for a pool on routes with the filter cache.
-// The keys of Requests and Bytes are the results hit, stale, refreshed, joined, miss and pass.
+// CacheTraffic counts the requests from one listener to one pool, on routes with a cache filter. The keys of Requests
+// and Bytes are the results hit, stale, refreshed, joined, miss and pass.
 type CacheTraffic struct {
 	Listener  string             `json:"listener"`
 	Pool      string             `json:"pool"`
 	Requests  map[string]float64 `json:"requests"`
-	Bytes     map[string]float64 `json:"bytes"`      // of response bodies
+	Bytes     map[string]float64 `json:"bytes"`      // response body bytes
 	HitRatio  float64            `json:"hit_ratio"`  // share of the requests, 0 to 1, that caused no request to a backend
 	ByteRatio float64            `json:"byte_ratio"` // the same share of the bytes
 }
@@ -56,7 +56,7 @@ type CacheReason struct {
 // CacheExplanation is what a request would get from the HTTP cache, and why.
 type CacheExplanation struct {
 	Listener string `json:"listener,omitempty"`
-	Route    int    `json:"route"`           // number of the matching route, from 1; -1: none
+	Route    int    `json:"route"`           // number of the matching route, from 1; -1 if none matches
 	Match    string `json:"match,omitempty"` // condition of the route
 	api.CacheExplanation
 }

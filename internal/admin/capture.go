@@ -19,7 +19,7 @@ type CaptureRequest struct {
 	Snaplen int    `json:"snaplen,omitempty"` // maximum bytes of each packet; default 256
 }
 
-// CaptureResult has the counters of a finished capture.
+// CaptureResult holds the counters of a finished capture.
 type CaptureResult struct {
 	Packets uint64 `json:"packets"`
 	Lost    uint64 `json:"lost"` // matching packets that arrived faster than they were written

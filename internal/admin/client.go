@@ -141,7 +141,7 @@ func (c *Client) Events(ctx context.Context, after uint64) (e []lb.Event, err er
 	return e, c.get(ctx, fmt.Sprintf("/v1/events?after=%d", after), &e)
 }
 
-// Document returns the text of a generation; "": the running one.
+// Document returns the configuration text of a generation, or of the running one if generation is "".
 func (c *Client) Document(ctx context.Context, generation string) (Document, error) {
 	res, err := c.send(ctx, "GET", "/v1/config?generation="+url.QueryEscape(generation), nil, nil)
 	if err != nil {
@@ -175,7 +175,7 @@ func (c *Client) OpenAPI(ctx context.Context) (d map[string]any, err error) {
 	return d, c.get(ctx, "/v1/openapi.json", &d)
 }
 
-// NamedFiles returns the files that belong to the Draft of a text.
+// NamedFiles returns the files that a configuration text refers to, whose contents belong in its Draft.
 func (c *Client) NamedFiles(ctx context.Context, text []byte) (named api.NamedFiles, err error) {
 	return named, c.call(ctx, "POST", "/v1/config/files", "", text, &named)
 }
@@ -185,7 +185,7 @@ func (c *Client) Diff(ctx context.Context, d api.Draft) (a api.ChangeResult, err
 	return a, c.sendDraft(ctx, "POST", "/v1/config/diff?file="+url.QueryEscape(d.Name), "", d, &a)
 }
 
-// Apply replaces the document.
+// Apply replaces the shared configuration.
 func (c *Client) Apply(ctx context.Context, d api.Draft, how api.ChangeOptions) (a api.ChangeResult, err error) {
 	return a, c.sendDraft(ctx, "PUT", "/v1/config?"+changeQuery(how, "file", d.Name), how.Match, d, &a)
 }
@@ -225,7 +225,7 @@ func (c *Client) Release(ctx context.Context, o ReleaseRequest, how api.ChangeOp
 	return c.change(ctx, "/v1/config/release", how, o)
 }
 
-// Reload lets the node read its file again, and returns when that is in force.
+// Reload makes the node read its file again, and returns once the new configuration is in effect.
 func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeResult, error) {
 	const path = "/v1/config/reload"
 	how.Request = rand.Text()
@@ -250,7 +250,7 @@ func (c *Client) Rollback(ctx context.Context, o RollbackRequest, how api.Change
 	return c.change(ctx, "/v1/config/rollback", how, o)
 }
 
-// EditBackend changes one backend in the document.
+// EditBackend changes one backend in the shared configuration.
 func (c *Client) EditBackend(ctx context.Context, e api.BackendEdit, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/backends", how, e)
 }
@@ -321,7 +321,7 @@ func (c *Client) Upgrade(ctx context.Context, o UpgradeRequest, how api.ChangeOp
 	return c.post(ctx, "/v1/upgrade", how.Match, o, nil)
 }
 
-// changeQuery returns the query parameters of a change, and further ones.
+// changeQuery encodes the options of a change as a query. more holds further name and value pairs.
 func changeQuery(a api.ChangeOptions, more ...string) string {
 	q := url.Values{}
 	for i := 0; i+1 < len(more); i += 2 {
@@ -351,14 +351,14 @@ func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions,
 	return a, c.post(ctx, path, how.Match, in, &a)
 }
 
-// sendAcrossUpgrade sends a request again if lbd has rejected it because it stops. After an upgrade, the new binary accepts
-// it on the same socket. lbd uses CodeRestart only if the repetition cannot act a second time.
+// sendAcrossUpgrade resends a request that lbd rejected because it is stopping. After an upgrade, the new binary
+// accepts it on the same socket. lbd returns CodeRestart only if repeating the request cannot apply it twice.
 func (c *Client) sendAcrossUpgrade(ctx context.Context, method, path string, head http.Header, body []byte) (*http.Response, error) {
 	var stopping error
 	for n := 1; ; n++ {
 		res, err := c.send(ctx, method, path, head, body)
 		if u, ok := errors.AsType[*Unreachable](err); ok && !u.Sent && stopping != nil {
-			return nil, stopping // it was no upgrade, and only the first response says what became of the change
+			return nil, stopping // lbd stopped for good, so only the first response tells what became of the change
 		}
 		if e, ok := errors.AsType[*Error](err); !ok || e.Code != CodeRestart || n == maxAttempts {
 			return res, err
@@ -475,8 +475,8 @@ func isDial(err error) bool {
 	return errors.As(err, &o) && o.Op == "dial"
 }
 
-// inner removes the URL that net/http adds to an error, because its host is invented, and
-// the path of a failed dial, because Unreachable has it.
+// inner strips two wrappers from an error: the URL that net/http adds, whose host is a dummy, and the path of a failed
+// dial, which Unreachable already shows.
 func inner(err error) error {
 	if u := (*url.Error)(nil); errors.As(err, &u) {
 		err = u.Err

@@ -9,13 +9,14 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// clockTolerance is far more than NTP leaves, and less than what matters to bans, tokens and cached responses.
+// clockTolerance is far larger than the error that NTP leaves, and too small to matter to bans, tokens and cached
+// responses.
 const clockTolerance = 2 * time.Second
 
 // clockOffset bounds how far the clock of a node is ahead of this node's. The node read its clock at some time between the
 // request and the response, so a slow response widens the range and never looks like a wrong clock.
 type clockOffset struct {
-	node        string // "": it has not responded
+	node        string // empty if the node has not responded
 	least, most time.Duration
 }
 

@@ -18,7 +18,7 @@ import (
 // staleHeader carries Document.Stale.
 const staleHeader = "Cirque-Stale"
 
-// document serves the text with the objects. The ETag is its generation.
+// document serves the configuration text with the listeners, routes, pools and services. The ETag is its generation.
 func (a *endpointServer) document(c *call) error {
 	d, err := a.control.Document(c.r.Context(), c.r.URL.Query().Get("generation"))
 	if err != nil {
@@ -33,7 +33,7 @@ func (a *endpointServer) document(c *call) error {
 	return ignoreDisconnect(err)
 }
 
-// apply replaces the document.
+// apply replaces the shared configuration.
 func (a *endpointServer) apply(c *call) error {
 	c.subject = "config"
 	d, err := readDraft(c.r)
@@ -73,7 +73,7 @@ func (a *endpointServer) namedFiles(c *call) error {
 
 const maxAuditedFiles = 10
 
-// putFiles gives the audit log only the names, because the files may have private keys.
+// putFiles replaces shared files. The audit log gets only their names, because the files may contain private keys.
 func (a *endpointServer) putFiles(c *call) error {
 	c.subject = "config"
 	var files map[string]api.File
@@ -90,7 +90,8 @@ func (a *endpointServer) putFiles(c *call) error {
 	return c.answer(done, err)
 }
 
-// draftType is the media type of an api.Draft. application/json is a configuration, because JSON is YAML.
+// draftType is the media type of an api.Draft. A body of type application/json is read as a plain configuration,
+// because JSON is valid YAML.
 const draftType = "application/vnd.cirque.draft+json"
 
 func isDraft(r *http.Request) bool { return r.Header.Get("Content-Type") == draftType }
@@ -109,7 +110,7 @@ func readDraft(r *http.Request) (d api.Draft, err error) {
 	return d, checkContent(d.Text)
 }
 
-// ifMatch returns the generation in If-Match; "": there is none, or it is *.
+// ifMatch returns the generation in If-Match, or "" if the field is absent or *.
 func ifMatch(r *http.Request) (string, error) {
 	tag := r.Header.Get("If-Match")
 	if tag == "" || tag == "*" {
@@ -141,7 +142,7 @@ func checkContent(text []byte) error {
 	return nil
 }
 
-// hasContent reports whether a YAML text has more than comments and the marker of its beginning.
+// hasContent reports whether a YAML text contains anything besides comments and the "---" marker.
 func hasContent(text []byte) bool {
 	for line := range bytes.Lines(text) {
 		if line = bytes.TrimSpace(bytes.TrimPrefix(line, []byte("---"))); len(line) > 0 && line[0] != '#' {

@@ -24,7 +24,7 @@ import (
 //go:embed dashboard
 var dashboardFiles embed.FS
 
-// PointStep is the time between two points. All nodes take theirs at its multiples.
+// PointStep is the time between two points. All nodes take their points at multiples of it.
 const PointStep = verdict.Step
 
 // Paths that only other nodes request, for their dashboards.
@@ -37,12 +37,12 @@ const (
 const (
 	refreshEvery      = time.Second
 	firstEvents       = 100 // events that a page gets at its start
-	shownRoutes       = 200 // of the routing table
+	shownRoutes       = 200 // most routes shown in the routing table
 	shownCertificates = 100
 )
 
-// policy lets the page load files of this address only. Text of a request or a
-// configuration can therefore not run as code.
+// policy is the Content-Security-Policy. It lets the page load files only from its own origin, so text from a request
+// or a configuration cannot run as code.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
@@ -53,26 +53,26 @@ type DashboardState struct {
 	Backends     []Backend         `json:"backends"`
 	Counters
 
-	MoreRoutes       int `json:"more_routes"` // that Status omits
+	MoreRoutes       int `json:"more_routes"` // number of routes that Status omits
 	MoreCertificates int `json:"more_certificates"`
 }
 
-// Counters has the cumulative counters from which the dashboard computes current rates.
+// Counters holds the cumulative counters from which the dashboard computes current rates.
 type Counters struct {
 	Traffic Traffic `json:"traffic"`
 	Cache   Cache   `json:"cache"`
 }
 
-// Point has the rates of a node in the seconds before a time. Its maps omit zeros.
+// Point holds a node's rates during the PointStep before Time. Its maps omit zeros.
 type Point struct {
 	Time     int64              `json:"time"`                // Unix time in milliseconds
 	Requests map[string]float32 `json:"requests,omitempty"`  // per second, by listener
-	Errors   map[string]float32 `json:"errors,omitempty"`    // likewise
+	Errors   map[string]float32 `json:"errors,omitempty"`    // per second, by listener
 	Classes  map[string]float32 `json:"classes,omitempty"`   // requests per second, by status class
 	Change   string             `json:"change,omitempty"`    // the last change in these seconds
 	Packets  map[string]float32 `json:"packets,omitempty"`   // per second, by XDP verdict
-	Latency  []float32          `json:"latency,omitempty"`   // p50, p90 and p99 in seconds; nil: no requests
-	HitRatio *float32           `json:"hit_ratio,omitempty"` // 0 to 1; nil: no requests on routes with a cache
+	Latency  []float32          `json:"latency,omitempty"`   // p50, p90 and p99 in seconds; nil without requests
+	HitRatio *float32           `json:"hit_ratio,omitempty"` // 0 to 1; nil without requests on routes with a cache
 }
 
 func (a *endpointServer) dashboard(mux *http.ServeMux) {
@@ -136,7 +136,8 @@ func (a *endpointServer) ownPoints(c *call) error {
 	return writeJSON(c.w, slices.DeleteFunc(slices.Clone(all), func(p Point) bool { return p.Time < since }))
 }
 
-// clusterPoints returns the sums for the new points of this node. It begins two steps earlier, because other nodes may have been late.
+// clusterPoints returns the cluster-wide sums for this node's new points. It starts two steps earlier, because other
+// nodes may have added their points late.
 func (a *endpointServer) clusterPoints(ctx context.Context, own []Point) any {
 	if _, others := a.nodes(); len(others) == 0 {
 		return own

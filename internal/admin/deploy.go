@@ -15,9 +15,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// The right to use the admin socket equals root. A deploy script needs less, so it has a socket of its own.
+// Access to the admin socket is equivalent to root. A deploy script needs fewer rights, so it gets its own socket.
 
-// overridePath is the only change at the deploy socket.
+// overridePath is the only endpoint on the deploy socket that changes anything.
 const overridePath = "/v1/backends/override"
 
 // DeploySocket returns the path of the deploy socket beside an admin socket.

@@ -30,8 +30,8 @@ type endpoint struct {
 	access       access
 	summary      string
 	query        []param
-	in           any // zero value of the body's type; nil: none; document: text
-	out          any // zero value of the response's type; nil: {}; document: text
+	in           any // zero value of the request body's type; nil for no body, document for text
+	out          any // zero value of the response's type; nil for {}, document for text
 	handle       func(*call) error
 }
 
@@ -235,7 +235,7 @@ func part[T any](from Control, of func(Status) T) func(*call) error {
 	})
 }
 
-// query serves a query with a JSON body.
+// order serves a query with a JSON body.
 func order[In, Out any](do func(context.Context, In) (Out, error)) func(*call) error {
 	return func(c *call) error {
 		var in In
@@ -333,7 +333,7 @@ func (a *endpointServer) backendDrain(c *call) error {
 	return writeJSON(c.w, all)
 }
 
-// explainBackend adds the entries of the audit log, which the node does not have.
+// explainBackend explains a backend and adds the audit log's entries, which package node does not know.
 func (a *endpointServer) explainBackend(c *call) error {
 	s, err := a.control.ExplainBackend(c.r.Context(), c.r.URL.Query().Get("id"))
 	if err != nil {
@@ -349,8 +349,8 @@ func (a *endpointServer) explainBackend(c *call) error {
 	return writeJSON(c.w, s)
 }
 
-// mergeAudit returns the newest entries of the cluster and of this node, oldest first. Both have the edits that
-// were made here.
+// mergeAudit returns the newest entries from the cluster's history and this node's audit log, oldest first. Edits made
+// on this node appear in both, and are listed once.
 func mergeAudit(shared, own []AuditEntry) []AuditEntry {
 	all := append([]AuditEntry{}, shared...)
 	for _, e := range own {

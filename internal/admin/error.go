@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Codes of errors of the admin API. Package config has those of configurations.
+// Error codes of the admin API. Package config defines the codes for configuration errors.
 const (
 	CodeOwnedByFile = "LB5001" // the configuration file owns the objects
 	CodeNotFound    = "LB5002" // no such backend, pool, node, generation
@@ -21,15 +21,15 @@ const (
 	CodeRequest     = "LB5010" // the request is invalid
 	CodeReadOnly    = "LB5011" // the address is read-only
 	CodeInternal    = "LB5012" // an internal error of lbd
-	CodeRejected    = "LB5013" // the configuration is invalid; Errors has the places
+	CodeRejected    = "LB5013" // the configuration is invalid; Errors says where
 	CodeLate        = "LB5014" // the change is saved, but some workers lack it
 	CodeNoQuorum    = "LB5015" // the store of the cluster has no quorum; nothing was changed
 	CodeUnknown     = "LB5016" // the change may or may not take effect
 	CodeRestart     = "LB5017" // lbd stopped or was upgraded during the command, which can safely be sent again
 )
 
-// Error is the body of a response with application/problem+json, and the error that a
-// Client returns for it. Detail has at least one sentence, and Hint the next step.
+// Error is the body of an application/problem+json response, and the error that a Client returns for it. Detail is at
+// least one sentence, and Hint suggests the next step.
 type Error struct {
 	Type   string          `json:"type"`
 	Title  string          `json:"title"`
@@ -38,10 +38,10 @@ type Error struct {
 	Code   string          `json:"code"`
 	Hint   string          `json:"hint,omitempty"`
 	Errors []*config.Error `json:"errors,omitempty"` // places in a rejected configuration
-	// Workers has the result of each worker, if one rejected the configuration.
+	// Workers lists each worker's result, if any of them rejected the configuration.
 	Workers []api.BuildResult `json:"workers,omitempty"`
-	// Brief is Detail without values of the configuration; "": Detail has none. It is for
-	// logs, and the admin socket does not send it.
+	// Brief is Detail without any values from the configuration, or "" if Detail contains none. It is meant for logs,
+	// and the admin socket does not send it.
 	Brief string `json:"-"`
 }
 

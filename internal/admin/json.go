@@ -21,7 +21,7 @@ func readJSON(r *http.Request, v any) error {
 	return readLargeJSON(r, v)
 }
 
-// readLargeJSON has only the limit of the endpoint.
+// readLargeJSON is readJSON without the maxRequest limit, so only the endpoint's own limit applies.
 func readLargeJSON(r *http.Request, v any) error {
 	d := json.NewDecoder(r.Body)
 	d.DisallowUnknownFields()

@@ -79,8 +79,7 @@ func kind(i fs.FileInfo) string {
 func grant(path string) error {
 	if g, err := user.LookupGroup(Group); err == nil {
 		if id, err := strconv.Atoi(g.Gid); err == nil {
-			// Without root, only members of the group can set it. Otherwise the group of
-			// the owner stays.
+			// Without root, only members of the group can set it. If that fails, the socket keeps its owner's group.
 			if err := os.Chown(path, -1, id); err != nil && os.Geteuid() == 0 {
 				return err
 			}

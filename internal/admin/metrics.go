@@ -21,7 +21,7 @@ func (collector) Describe(chan<- *prometheus.Desc) {}
 // because the registry would otherwise reject the whole response.
 func (c collector) Collect(out chan<- prometheus.Metric) {
 	seen := map[string]bool{}
-	ownHelps := map[string]string{} // Prometheus requires one text for a name, and two builds of a program may differ
+	ownHelps := map[string]string{} // Prometheus requires one help text per name, but two builds may use different ones
 	left := 0
 	for _, s := range c.control.Samples() {
 		key := s.Name + "\x00" + strings.Join(s.Labels, "\x00")

@@ -80,7 +80,7 @@ func (e endpoint) success(s *schemas) object {
 	return out
 }
 
-// content describes a body; nil: there is none.
+// content describes a body. It returns nil if there is no body.
 func content(s *schemas, v any) object {
 	switch v.(type) {
 	case nil:

@@ -8,14 +8,12 @@ import (
 	"strings"
 )
 
-// rejectOtherSites keeps web pages of other sites from reading admin.http through the browser
-// of an operator, which reaches addresses that those sites do not.
+// rejectOtherSites keeps other sites' web pages from reading admin.http through an operator's browser, which can reach
+// addresses that those sites cannot.
 //
-// At a loopback address a request has to name an IP address or localhost: a site whose
-// name resolves to 127.0.0.1 (DNS rebinding) sends its own name. At other addresses
-// names are legitimate, and there is no list of them. A request that a browser marks as
-// made by a page of another origin is refused everywhere, unless the user followed a
-// link.
+// On a loopback address, the Host must be an IP address or localhost. This stops DNS rebinding, because a site whose
+// name resolves to 127.0.0.1 sends its own name. On other addresses, host names are legitimate and cannot be checked.
+// On every address, a request that a browser marks as cross-origin is rejected, unless the user followed a link.
 func rejectOtherSites(bind net.Addr, next http.Handler) http.Handler {
 	a, tcp := bind.(*net.TCPAddr)
 	local := tcp && a.IP.IsLoopback()

@@ -40,7 +40,7 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, peerKey{}, client{fmt.Sprintf("uid %d (pid %d)", uid, pid), raw, uid})
 }
 
-// sudoHeader has the user who ran the client with sudo, which the credentials of the socket do not show.
+// sudoHeader names the user who ran the client with sudo, which the socket's credentials do not show.
 const sudoHeader = "Cirque-Sudo-User"
 
 // isUserName reports whether a name is short, and cannot forge a line of a log.
@@ -61,8 +61,8 @@ func peer(r *http.Request) client {
 	return a
 }
 
-// gone reports whether the client has disconnected. The context of the request ends later,
-// when the change may already have begun.
+// gone reports whether the client has disconnected. The request's context would show that only later, when the change
+// may already have begun.
 func (a client) gone() bool {
 	if a.conn == nil {
 		return false

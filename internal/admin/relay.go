@@ -19,10 +19,11 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Traffic is spread over a cluster, so the counters of one node mislead. With the parameter node, a server relays a
-// request to another node, or to all of them and adds up their responses (sum.go). Nodes exchange nothing otherwise.
+// Traffic is spread over a cluster, so one node's counters are misleading. With the "node" query parameter, a server
+// relays a request to another node, or sends it to all nodes and adds up their responses (sum.go). Nodes exchange these
+// counters only on request.
 
-// AllNodes is the value of the parameter node that selects the whole cluster.
+// AllNodes is the value of the "node" parameter that selects the whole cluster.
 const AllNodes = "*"
 
 // unansweredHeader lists the nodes that are missing from a sum.
@@ -31,9 +32,9 @@ const unansweredHeader = "Cirque-Unanswered"
 // Bounds of relayed requests.
 const (
 	relayedAtOnce = 32
-	readPatience  = 4 * time.Second // it outlasts the upgrade of a supervisor
+	readPatience  = 4 * time.Second // long enough to outlast a supervisor upgrade
 	relayAgain    = 250 * time.Millisecond
-	relayedTime   = 9 * time.Second // of the handler, so that its error arrives before the cluster ends the call
+	relayedTime   = 9 * time.Second // limits the handler, so that its error arrives before the cluster ends the call
 )
 
 var (
@@ -41,8 +42,8 @@ var (
 	oneNode = param{"node", "string", "name of the node that executes the request"}
 )
 
-// relayedAlone has the paths that can go to one other node, besides those of sums. A peer executes no other request,
-// so the key of the cluster does not permit an upgrade.
+// relayedAlone lists the paths that can be relayed to a single node, in addition to those in sums. A peer executes no
+// other request, so holding the cluster key is not enough to trigger an upgrade.
 var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain"}
 
 // A Cluster carries requests to other nodes, as cluster.Cluster does.
@@ -63,9 +64,9 @@ type relayedRequest struct {
 	ReadOnly bool   `json:"read_only,omitempty"` // it came from an address that hides secrets
 }
 
-// relayedResponse travels as gzip. It implements http.ResponseWriter.
+// relayedResponse is a node's response to a relayed request, and is sent gzipped. It implements http.ResponseWriter.
 type relayedResponse struct {
-	Clock  time.Time       `json:"clock,omitzero"` // of the node that responds
+	Clock  time.Time       `json:"clock,omitzero"` // the responding node's current time
 	Status int             `json:"status"`
 	Body   json.RawMessage `json:"body"`
 }
@@ -88,7 +89,7 @@ func (r relayedResponse) err() error {
 
 // Relay returns the handler for the requests of other nodes. Those from read-only addresses keep their limited rights.
 func Relay(ctx context.Context, c Control, o Options) func(request []byte) ([]byte, error) {
-	o.Cluster = nil // a request travels once
+	o.Cluster = nil // never relay a request a second time
 	servers := map[bool]*endpointServer{false: newAPI(c, o, modifies), true: newAPI(c, o, everyUser)}
 	return func(request []byte) ([]byte, error) {
 		var r relayedRequest
@@ -129,7 +130,7 @@ func (e endpoint) isRelayed() bool {
 	return slices.ContainsFunc(e.query, func(p param) bool { return p.name == anyNode.name })
 }
 
-// withNodeParameter adds that parameter to the endpoints that have it.
+// withNodeParameter adds the "node" parameter to the endpoints that support it.
 func withNodeParameter(all []endpoint) []endpoint {
 	for i, e := range all {
 		if (e.method == http.MethodGet || e.path == closePath) && sums[e.path] != nil {
@@ -141,7 +142,7 @@ func withNodeParameter(all []endpoint) []endpoint {
 	return all
 }
 
-// route serves a request on the nodes that its parameter selects.
+// route serves a request on the nodes that its "node" parameter selects.
 func (a *endpointServer) route(c *call) error {
 	query := c.r.URL.Query()
 	node := query.Get(anyNode.name)
@@ -222,7 +223,7 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 	for i, node := range others {
 		asking.Go(func() {
 			askedAt := time.Now()
-			responses[i], _ = a.ask(ctx, node, r) // the sum names the node, and its own status the cause
+			responses[i], _ = a.ask(ctx, node, r) // the sum lists the missing node, and this node's status shows why
 			if clock := responses[i].Clock; !clock.IsZero() {
 				clocks[i] = clockOffset{node, time.Until(clock), clock.Sub(askedAt)}
 			}
@@ -236,7 +237,8 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 	for i, res := range responses {
 		if res.Status == http.StatusOK {
 			answers = append(answers, answer[json.RawMessage]{others[i], res.Body, clocks[i]})
-		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet { // nodes with files of their own may lack a backend
+			// A node with its own configuration file may lack the backend.
+		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet {
 			unanswered = append(unanswered, others[i])
 		}
 	}
@@ -257,7 +259,7 @@ func (a *endpointServer) ask(ctx context.Context, node string, r relayedRequest)
 	case <-ctx.Done():
 		return res, context.Cause(ctx)
 	}
-	request, _ := json.Marshal(r) // it has only texts and bytes
+	request, _ := json.Marshal(r) // cannot fail, because r holds only strings, bytes and a bool
 	reply, err := a.cluster.Call(ctx, node, RelayTopic, request)
 	for err != nil && r.Method == http.MethodGet && ctx.Err() == nil && a.isAlive(node) {
 		time.Sleep(relayAgain)
@@ -280,8 +282,9 @@ func (a *endpointServer) isAlive(node string) bool {
 	return slices.ContainsFunc(a.cluster.Roster(), func(p api.Peer) bool { return p.Name == node && p.State == api.PeerAlive })
 }
 
-// On returns a client whose requests go to the node with this name, or with AllNodes to the whole cluster. Endpoints
-// without the parameter node reject them. unanswered receives the nodes that are missing from a sum; it may be nil.
+// On returns a client whose requests go to the named node, or to the whole cluster if node is AllNodes. Endpoints
+// without the "node" parameter reject such requests. unanswered, which may be nil, receives the nodes that are missing
+// from a sum.
 func (c *Client) On(node string, unanswered func(nodes []string)) *Client {
 	return &Client{c.path, c.http, node, unanswered}
 }

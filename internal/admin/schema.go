@@ -104,8 +104,8 @@ var outputs = map[string]any{
 	"event": lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
 }
 
-// Schema returns the JSON Schema of one output; "": of all, each as a property. more has
-// outputs of the caller, by name. ok is false if the name is unknown.
+// Schema returns the JSON Schema of the named output. If name is "", the schema has one property for each output. more
+// holds the caller's additional outputs, by name. ok is false if the name is unknown.
 func Schema(name string, more map[string]any) (text []byte, ok bool) {
 	s := schemas{refs: "#/$defs/", defs: object{}}
 	all := object{}
@@ -131,7 +131,7 @@ func Schema(name string, more map[string]any) (text []byte, ok bool) {
 	return append(text, '\n'), true
 }
 
-// OutputNames lists the names of the outputs that Schema has by itself.
+// OutputNames lists the outputs that are built into Schema.
 func OutputNames() []string {
 	var all []string
 	for name := range outputs {

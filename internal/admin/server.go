@@ -22,8 +22,8 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// Control is the node behind the server. Its methods may be called concurrently. An *Error
-// has the status and the code of the response.
+// Control is the node behind the server. Its methods may be called concurrently. If one returns an *Error, that sets
+// the status and code of the response.
 type Control interface {
 	Status(context.Context) (Status, error) // the server adds the problems that follow from Status.Recent
 	RecentTraffic(context.Context) (*verdict.Report, error)
@@ -34,9 +34,9 @@ type Control interface {
 	Cache(context.Context) (Cache, error)
 	ExplainCache(context.Context, ExplainRequest) (CacheExplanation, error)
 	Certificates(context.Context) ([]api.Certificate, error)
-	Crashes(context.Context) ([]stats.Crash, error)                                // of workers, newest first
+	Crashes(context.Context) ([]stats.Crash, error)                                // worker crashes, newest first
 	FailedRequests(context.Context) ([]stats.FailedRequest, error)                 // the last failed requests, newest first
-	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error) // lists or closes those of clients
+	Connections(context.Context, stats.ConnectionQuery) (stats.Connections, error) // lists or closes client connections
 	Clients(context.Context) (stats.Clients, error)
 	Bans(context.Context) ([]api.Ban, error)
 	Explain(context.Context, ExplainRequest) (Explanation, error)
@@ -52,7 +52,7 @@ type Control interface {
 	// Earlier returns the counters of some seconds ago, or false while the node starts.
 	Earlier() (Counters, bool)
 
-	Document(ctx context.Context, generation string) (Document, error) // "": the running one
+	Document(ctx context.Context, generation string) (Document, error) // "" selects the running generation
 	History(context.Context) ([]api.HistoryEntry, error)
 	NamedFiles(context.Context, api.Draft) (api.NamedFiles, error)
 	Diff(context.Context, api.Draft) (api.ChangeResult, error)
@@ -96,17 +96,17 @@ const (
 type endpointServer struct {
 	control  Control
 	log      *slog.Logger
-	audit    *AuditLog // nil: changes are only in the log
-	access   access    // of its clients
-	cluster  Cluster   // nil: a standalone node
+	audit    *AuditLog // if nil, changes are written only to log
+	access   access    // the rights of this server's clients
+	cluster  Cluster   // nil on a standalone node
 	relaying chan struct{}
 }
 
 // Options configures a server.
 type Options struct {
-	Log     *slog.Logger // nil: slog.Default()
-	Audit   *AuditLog    // nil: changes are only in the log
-	Cluster Cluster      // nil: a standalone node
+	Log     *slog.Logger // defaults to slog.Default()
+	Audit   *AuditLog    // if nil, changes are written only to Log
+	Cluster Cluster      // nil on a standalone node
 }
 
 func newAPI(c Control, o Options, of access) *endpointServer {
@@ -198,7 +198,7 @@ type call struct {
 // client.
 func (a *endpointServer) record(c *call, err error) {
 	e := AuditEntry{Time: time.Now().UTC(), By: peer(c.r).name, Method: c.r.Method, Path: c.r.URL.RequestURI(), Subject: c.subject, Body: c.body, Generation: c.generation, DryRun: c.dry}
-	if err != nil && problemOf(err).Code != CodeLate { // a late change is in force as far as the workers respond
+	if err != nil && problemOf(err).Code != CodeLate { // a late change is already in effect on the workers that responded
 		e.Rejected = problemOf(err).Public()
 	}
 	attrs := []any{"method", e.Method, "path", e.Path, "by", e.By, "subject", e.Subject}

@@ -12,14 +12,15 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// An answer is the response of one node. The first of a list is that of this node, which supplies all that cannot be added up.
+// An answer is one node's response. The first in a list is always this node's, and supplies everything that cannot be
+// added up.
 type answer[T any] struct {
 	node  string
 	value T
 	clock clockOffset // zero for this node
 }
 
-// sums has the endpoints that can cover the cluster, by path.
+// sums maps each endpoint that can cover the whole cluster to the function that combines the nodes' responses.
 var sums = map[string]sumFunc{
 	statusPath:             decoded(judge),
 	"/v1/listeners":        added(addListeners),
@@ -81,8 +82,8 @@ func partOf[T, Part any](all []answer[T], part func(T) Part) (parts []answer[Par
 // maxMerged bounds a list with the records of all nodes.
 const maxMerged = 4096
 
-// byTime joins lists of records, oldest first. fields returns the places for the node and the time of a record. It corrects the times
-// from a node whose clock is wrong, whose records would otherwise all come first or last.
+// byTime merges lists of records, oldest first. fields returns pointers to a record's node and time. Times from a node
+// with a wrong clock are corrected, because its records would otherwise all come first or last.
 func byTime[T any](all []answer[[]T], fields func(*T) (node *string, at *time.Time)) []T {
 	records := []T{}
 	for _, a := range all {
@@ -168,7 +169,8 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 	}
 	sum.Problems = sumProblems(partOf(all, func(s Status) []api.Problem { return s.Problems }))
 	for _, n := range sum.Nodes {
-		if !api.PeerState(n.State).Unreachable() && slices.Contains(unanswered, n.Name) { // an unreachable node has its problem already
+		// An unreachable node is already reported as a problem.
+		if !api.PeerState(n.State).Unreachable() && slices.Contains(unanswered, n.Name) {
 			sum.Problems = append(sum.Problems, api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
 				Do: "run `lbctl status` there, and permit TCP between the nodes at the port of cluster.bind"})
 		}
@@ -176,7 +178,7 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 	return sum
 }
 
-// sumProblems lists each problem once, with its nodes unless this one is the only one.
+// sumProblems lists each problem once, with the nodes that report it. The nodes are omitted if only this node does.
 func sumProblems(all []answer[[]api.Problem]) []api.Problem {
 	sum := []api.Problem{}
 	for _, a := range all {
@@ -282,7 +284,8 @@ func addCounters(sum, more []TrafficCounters) []TrafficCounters {
 	})
 }
 
-// Add adds another histogram to l, and returns the sum. Both may be nil. It ignores one with other bounds, as from another version.
+// Add adds another histogram to l and returns the sum. Either may be nil. A histogram with a different number of
+// buckets, such as one from another version, is ignored.
 func (l *Latency) Add(o *Latency) *Latency {
 	if l == nil && o != nil {
 		return &Latency{slices.Clone(o.Buckets), o.Count, o.Sum}
@@ -349,8 +352,8 @@ func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardSt
 	}
 }
 
-// sumPoints adds up the points of each PointStep. Percentiles cannot be added, so it takes those of the slowest node. It omits
-// the last step while a node that had the one before lacks it.
+// sumPoints adds up the nodes' points for each PointStep. Percentiles cannot be added, so it takes the slowest node's.
+// It omits the last step if fewer nodes have reported it than the step before.
 func sumPoints(all []answer[[]Point], _ []string) []Point {
 	if len(all) == 1 {
 		return all[0].value

@@ -19,9 +19,9 @@ type Status struct {
 	State       string              `json:"state"`               // starting | serving | not ready | witness | draining | empty
 	Withdrawn   bool                `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
 	Generation  string              `json:"generation"`
-	Document    string              `json:"document,omitempty"` // the edit of the objects, if a document owns them
+	Document    string              `json:"document,omitempty"` // revision of the shared configuration, if that owns the objects
 	Since       time.Time           `json:"since,omitzero"`     // start of the generation
-	Trial       *api.Trial          `json:"trial,omitempty"`    // nil: no confirmation is pending
+	Trial       *api.Trial          `json:"trial,omitempty"`    // nil unless a confirmation is pending
 	Owner       string              `json:"owner"`              // owner of the objects: file | document
 	File        string              `json:"file"`
 	Fastpath    Fastpath            `json:"fastpath"`
@@ -32,13 +32,13 @@ type Status struct {
 	Canaries    []api.Canary        `json:"canaries"`
 	Pools       []Pool              `json:"pools"`
 	Services    []Service           `json:"services"`
-	Sources     []Source            `json:"sources"` // of discovered backends
+	Sources     []Source            `json:"sources"` // sources of discovered backends
 	Workers     []api.Worker        `json:"workers"`
-	Drains      []stats.WorkerDrain `json:"worker_drains,omitempty"` // of old workers, including the last ones that exited
+	Drains      []stats.WorkerDrain `json:"worker_drains,omitempty"` // drains of old workers, including the last ones that exited
 	Nodes       []Node              `json:"nodes"`
 	Unreachable []string            `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
-	Store       *api.StoreStatus    `json:"store,omitempty"`       // of the shared configuration; nil: there is none
-	Routers     []api.BGPPeer       `json:"routers"`               // that get routes to the VIPs by BGP
+	Store       *api.StoreStatus    `json:"store,omitempty"`       // the store of the shared configuration; nil if there is none
+	Routers     []api.BGPPeer       `json:"routers"`               // the BGP peers that get routes to the VIPs
 	VIPs        []steering.Reach    `json:"vips"`
 	Problems    []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes       []string            `json:"notes"`    // chosen modes, and limitations of this host
@@ -48,7 +48,7 @@ type Status struct {
 	// UpgradeAwaits says what an upgrade of this node still waits for. It is empty once the peers see the node serve.
 	UpgradeAwaits string `json:"upgrade_awaits,omitempty"`
 
-	Summed     []string `json:"summed,omitempty"`     // the nodes whose counters, workers and problems it has; nil: only Node
+	Summed     []string `json:"summed,omitempty"`     // nodes whose counters, workers and problems are included; nil means only Node
 	Unanswered []string `json:"unanswered,omitempty"` // nodes that are missing from that sum
 }
 
@@ -81,10 +81,10 @@ type Listener struct {
 	Scope       string  `json:"scope"` // local | vip
 	Slots       int     `json:"slots"`
 	Live        int     `json:"live"`                         // slots that accept new connections
-	Congestion  string  `json:"congestion_control,omitempty"` // of new TCP connections
+	Congestion  string  `json:"congestion_control,omitempty"` // algorithm for new TCP connections
 	Connections float64 `json:"connections"`
 	Requests    float64 `json:"requests"`        // since the start of the first worker
-	Drain       string  `json:"drain,omitempty"` // draining | empty | closed; "": the listener does not drain
+	Drain       string  `json:"drain,omitempty"` // draining | empty | closed, or "" if the listener is not draining
 	Note        string  `json:"note,omitempty"`
 }
 
@@ -99,7 +99,7 @@ type Route struct {
 	Target  string   `json:"target"` // pool app | split a:90 b:10 | redirect 308 | respond 200
 
 	Label   string             `json:"label,omitempty"`   // names it in metrics and problems
-	Classes map[string]float64 `json:"classes,omitempty"` // requests by status class, such as 4xx; routes with one label share them
+	Classes map[string]float64 `json:"classes,omitempty"` // requests by status class, such as 4xx; shared by routes with the same label
 }
 
 // Pool is a group of backends with a balancer and a health check.
@@ -107,8 +107,8 @@ type Pool struct {
 	Name     string `json:"name"`
 	Protocol string `json:"protocol"`
 	Balance  string `json:"balance"`
-	Check    string `json:"check"`              // such as "http /healthz every 2s"; "": no health check
-	Discover string `json:"discover,omitempty"` // such as "dns app.internal:80"; "": no discovery
+	Check    string `json:"check"`              // such as "http /healthz every 2s"; empty without a health check
+	Discover string `json:"discover,omitempty"` // such as "dns app.internal:80"; empty without discovery
 	Backends int    `json:"backends"`
 	Usable   int    `json:"usable"` // backends that can get requests
 	Active   int    `json:"active"`
@@ -130,18 +130,18 @@ type Service struct {
 	Connections float64          `json:"connections"` // SYNs; with NAT, new flows
 	Members     []ServiceBackend `json:"members"`
 
-	Flows       int `json:"flows,omitempty"`        // NAT: open on this node
-	SourcePorts int `json:"source_ports,omitempty"` // NAT: limit of the flows to one backend
+	Flows       int `json:"flows,omitempty"`        // for NAT, the flows open on this node
+	SourcePorts int `json:"source_ports,omitempty"` // for NAT, the most flows to one backend
 }
 
-// ServiceBackend has the share and the counters of one backend of a service.
+// ServiceBackend holds the share and the counters of one backend of a service.
 type ServiceBackend struct {
 	Address     string  `json:"address"`
 	Share       float64 `json:"share"` // share of new flows, 0 to 1
 	Packets     float64 `json:"packets"`
 	Bytes       float64 `json:"bytes"`
 	Connections float64 `json:"connections"`
-	Flows       int     `json:"flows,omitempty"` // NAT: open on this node
+	Flows       int     `json:"flows,omitempty"` // for NAT, the flows open on this node
 }
 
 // Source is a source of discovered backends.
@@ -184,8 +184,10 @@ type Backend struct {
 	DownFor []string  `json:"down_for,omitempty"` // services whose packets it does not receive
 	Ejected *Ejection `json:"ejected,omitempty"`
 
-	Reasons   map[lb.Reason]uint64 `json:"reasons,omitempty"`   // of the failures
-	Elsewhere map[string][]string  `json:"elsewhere,omitempty"` // in a sum: the nodes at which it has another state, by that state
+	Reasons map[lb.Reason]uint64 `json:"reasons,omitempty"` // failures by reason
+	// Elsewhere is set in a cluster-wide sum. It maps each other state of the backend to the nodes that see it in that
+	// state.
+	Elsewhere map[string][]string `json:"elsewhere,omitempty"`
 }
 
 // Ejection describes why a backend gets no requests although its health checks pass.
@@ -212,23 +214,22 @@ type BackendExplanation struct {
 	Failed []stats.FailedRequest `json:"failed_requests,omitempty"` // lbctl adds them from /v1/failures, which needs more rights
 }
 
-// Traffic has cumulative counters. Clients compute rates from two responses.
+// Traffic holds cumulative counters. Clients compute rates from two responses.
 type Traffic struct {
 	Time      time.Time         `json:"time"`
 	Node      string            `json:"node"`
 	State     string            `json:"state"`
 	Listeners []TrafficCounters `json:"listeners"`
 	Backends  []TrafficCounters `json:"backends"`
-	Routes    []TrafficCounters `json:"routes,omitempty"` // with requests, by the label of their metrics
-	Hosts     []TrafficCounters `json:"hosts,omitempty"`  // likewise
+	Routes    []TrafficCounters `json:"routes,omitempty"` // routes that have had requests, named by their metrics label
+	Hosts     []TrafficCounters `json:"hosts,omitempty"`  // hosts that have had requests, named by their metrics label
 	Packets   []PacketCounter   `json:"packets"`          // by XDP verdict and reason
 
 	Summed     []string `json:"summed,omitempty"` // as in Status; rates need two responses with the same nodes
 	Unanswered []string `json:"unanswered,omitempty"`
 }
 
-// TrafficCounters has the cumulative counters of a listener, backend, route or host, which survive
-// restarts of workers.
+// TrafficCounters holds the cumulative counters of a listener, backend, route or host. They survive worker restarts.
 type TrafficCounters struct {
 	Name        string   `json:"name"`
 	State       string   `json:"state,omitempty"`
@@ -239,7 +240,7 @@ type TrafficCounters struct {
 	BytesIn     float64  `json:"bytes_in"`
 	BytesOut    float64  `json:"bytes_out"`
 	Cacheable   float64  `json:"cacheable,omitempty"` // requests of a listener on routes with a cache
-	Cached      float64  `json:"cached,omitempty"`    // of these, the ones that caused no request to a backend
+	Cached      float64  `json:"cached,omitempty"`    // the cacheable requests that needed no backend request
 	Latency     *Latency `json:"latency,omitempty"`
 
 	Classes map[string]float64 `json:"classes,omitempty"` // requests by status class, such as 4xx; not for backends
@@ -272,8 +273,8 @@ type Node struct {
 	InSync      bool       `json:"in_sync"`              // the node has the same epoch and objects as this one
 	Differs     string     `json:"differs,omitempty"`    // the part that differs from this node: epoch | objects
 	Generation  string     `json:"generation,omitempty"` // the node's running generation
-	Document    string     `json:"document,omitempty"`   // the edit of the cluster's document that runs there
-	Drift       *api.Drift `json:"drift,omitempty"`      // the document that cannot be built there
+	Document    string     `json:"document,omitempty"`   // revision of the shared configuration that the node runs
+	Drift       *api.Drift `json:"drift,omitempty"`      // the revision that the node fails to build
 	Connections *int       `json:"connections,omitempty"`
 	Since       time.Time  `json:"since,omitzero"`
 }
@@ -293,18 +294,18 @@ type ReleaseRequest struct {
 
 // RollbackRequest restores the objects of an earlier generation.
 type RollbackRequest struct {
-	Generation string `json:"generation,omitempty"` // such as 42@edge-1; "": the previous one
+	Generation string `json:"generation,omitempty"` // such as 42@edge-1; "" selects the previous generation
 }
 
 // DrainRequest starts or ends the drain of a node, listener or worker.
 type DrainRequest struct {
-	Name  string `json:"name,omitempty"` // of the listener or worker; "": the addressed node
+	Name  string `json:"name,omitempty"` // the listener or worker; "" means the addressed node
 	Drain bool   `json:"drain"`
 }
 
 // LeaveRequest drains a node, removes it from the cluster and stops its lbd.
 type LeaveRequest struct {
-	Name string `json:"name,omitempty"` // "": the addressed node
+	Name string `json:"name,omitempty"` // "" means the addressed node
 	Dead bool   `json:"dead,omitempty"` // Name is an unreachable node; the others treat it as having left
 }
 
@@ -318,20 +319,20 @@ type KeyRing struct {
 // Recovery describes the store that has replaced one without a quorum.
 type Recovery struct {
 	Incarnation uint64 `json:"incarnation"`
-	Source      string `json:"source"` // of its content
+	Source      string `json:"source"` // where its content came from
 }
 
 // KeyChange changes the cluster keys of this node.
 type KeyChange struct {
 	Action string `json:"action"` // add | use | remove
-	Key    string `json:"key"`    // add: the secret; use, remove: its name
+	Key    string `json:"key"`    // the secret for add, or the key's name for use and remove
 	// Force proceeds even if nodes without this key are locked out.
 	Force bool `json:"force,omitempty"`
 }
 
 // UpgradeRequest replaces the workers and the supervisor.
 type UpgradeRequest struct {
-	Binary string `json:"binary,omitempty"` // "": the path of lbd at its start
+	Binary string `json:"binary,omitempty"` // "" means the path from which lbd was started
 }
 
 // CertificateRequest names a certificate that lbd obtains from a CA.
@@ -358,7 +359,7 @@ type Explanation struct {
 	Packet   *PacketPath     `json:"packet,omitempty"`
 	QUIC     *QUICTarget     `json:"quic,omitempty"`
 	Routes   []RouteVerdict  `json:"routes,omitempty"`
-	Route    int             `json:"route"` // number of the matching route, from 1; -1: none
+	Route    int             `json:"route"` // number of the matching route, from 1; -1 if none matches
 	Filters  []string        `json:"filters,omitempty"`
 	Skipped  []string        `json:"skipped,omitempty"` // filters that do not apply, each with its conditions
 	Target   string          `json:"target,omitempty"`
@@ -372,13 +373,13 @@ type Explanation struct {
 type PacketPath struct {
 	Tuple string   `json:"tuple"`
 	VIP   string   `json:"vip,omitempty"`
-	Row   int      `json:"row"` // -1: none
+	Row   int      `json:"row"` // -1 if the flow has no row
 	Chain []string `json:"chain,omitempty"`
-	Slot  int      `json:"slot"`          // -1: a slot of another node, or the kernel selects the socket
+	Slot  int      `json:"slot"`          // -1 if the slot is on another node, or the kernel selects the socket
 	Why   []string `json:"why,omitempty"` // one sentence per decision
 
-	Reason  lb.Reason `json:"reason,omitempty"`  // of the verdict of the XDP program for the first packet
-	Dropped bool      `json:"dropped,omitempty"` // by that verdict
+	Reason  lb.Reason `json:"reason,omitempty"`  // the XDP program's reason for its verdict on the first packet
+	Dropped bool      `json:"dropped,omitempty"` // that verdict drops the packet
 	Blocked string    `json:"blocked,omitempty"` // the ban or the entry of protect.block that applies to the client
 	Node    string    `json:"node,omitempty"`    // the other node that gets the packet
 
@@ -390,7 +391,7 @@ type PacketPath struct {
 type QUICTarget struct {
 	Node    string       `json:"node"`
 	Socket  int          `json:"socket"`
-	Workers []QUICWorker `json:"workers,omitempty"` // of this node only; one per listener
+	Workers []QUICWorker `json:"workers,omitempty"` // set only if Node is this node; one per listener
 }
 
 // QUICWorker is the thread that reads a UDP socket of a listener.

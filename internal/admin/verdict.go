@@ -13,8 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// Verdicts cannot be added up: three nodes that each see two failures have no problem, but their cluster has. So nodes send each
-// other their recent traffic, and the node that was asked judges it. Only other nodes request the last two of these paths.
+// Verdicts cannot be added up. Three nodes that each see two failures have no problem, but their cluster does. So nodes
+// send each other their recent traffic, and the node that was asked judges all of it. Only other nodes request
+// evidencePath and recentPath.
 const (
 	statusPath   = "/v1/status"
 	evidencePath = "/verdict/status"
@@ -62,8 +63,8 @@ func judge(all []answer[evidence], unanswered []string) Status {
 	return s
 }
 
-// TrafficOfPeers returns the reports of the other nodes that respond, if this node has the first name among the living ones.
-// Otherwise it returns nothing, so that the number of calls grows only linearly with the cluster.
+// TrafficOfPeers returns the reports of the other nodes that respond, but only if this node's name sorts first among
+// the live nodes. Otherwise it returns nothing, so that the number of calls grows only linearly with the cluster.
 func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	a := newAPI(nil, o, everyUser)
 	self, others := a.nodes()

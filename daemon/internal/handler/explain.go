@@ -32,8 +32,8 @@ func (c adminHandler) Explain(_ context.Context, q admin.ExplainRequest) (admin.
 	return explainQuestion(c.parts.Node.Snapshot(), c.parts.Node, q)
 }
 
-// ExplainFile describes how a configuration that does not run would route a request. files has the contents of those
-// that it names.
+// ExplainFile describes how a configuration that is not running would route a request. files holds the contents of the
+// files that the configuration refers to.
 func ExplainFile(c *config.Config, files map[string][]byte, q admin.ExplainRequest) (admin.Explanation, error) {
 	e := explanation{s: node.SnapshotOf(c, files), out: admin.Explanation{Scope: "none", Route: -1}}
 	_, err := e.url(q)
@@ -73,14 +73,14 @@ func (e *explanation) droppedPackets() {
 		e.out.Verdict = fmt.Sprintf("dropped (%s): %s", p.Reason, why)
 	case p.Dropped:
 		e.out.Verdict = fmt.Sprintf("dropped by the fast path (%s)", p.Reason)
-	case why != "" && e.out.Listener != "": // by the filter of the socket, or by the worker
+	case why != "" && e.out.Listener != "": // dropped by the socket filter or by the worker
 		e.out.Verdict = fmt.Sprintf("dropped (%s): %s", lb.SourceBlocked, why)
 	}
 }
 
 type explanation struct {
 	s    *node.Snapshot
-	node explainSource // nil: there is only a file, so no packet path and no health
+	node explainSource // nil when explaining a file, which has no packet path and no health
 	out  admin.Explanation
 }
 
@@ -190,8 +190,8 @@ func (e *explanation) listener(l *config.Listener) {
 	}
 }
 
-// url explains a request: listener, route, filters, pool and backends. It returns the request;
-// nil: no listener with routes accepts it. tls://NAME:PORT explains a connection without HTTP.
+// url explains a request: listener, route, filters, pool and backends. It returns the request, or nil if no listener
+// with routes accepts it. A URL of the form tls://NAME:PORT explains a connection without HTTP.
 func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	u, err := url.Parse(q.URL)
 	if err != nil || u.Host == "" || !slices.Contains([]string{"http", "https", "tls"}, u.Scheme) {
@@ -319,7 +319,8 @@ func (e *explanation) from(client string, u *url.URL, dst netip.AddrPort) error 
 // it comes from a trusted proxy.
 func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.Listener) *l7.Request {
 	r := &l7.Request{Method: q.Method, Scheme: u.Scheme, Host: u.Host, Target: u.RequestURI(), Listener: l.Name}
-	if _, err := netip.ParseAddr(u.Hostname()); err != nil && l.TLS != nil { // clients send no address (RFC 6066, section 3)
+	// Clients do not send an IP address as SNI (RFC 6066, section 3).
+	if _, err := netip.ParseAddr(u.Hostname()); err != nil && l.TLS != nil {
 		r.ServerName = strings.TrimSuffix(u.Hostname(), ".")
 	}
 	if r.Method == "" {
@@ -409,8 +410,8 @@ func (e *explanation) target(r *config.Route) {
 	e.out.Verdict = at + ": " + e.backendVerdict()
 }
 
-// pool reports for each backend of a pool and of the fallbacks that it needs whether it may be selected, and the reason.
-// It returns the balancer of the pool that serves.
+// pool reports for each backend whether it may be selected, and why. It covers the named pool and any fallback pools
+// that are needed. It returns the balancer of the pool that serves the request.
 func (e *explanation) pool(name string) (balance string) {
 	if e.node == nil {
 		return ""
@@ -484,7 +485,7 @@ func ejection(e *admin.Ejection) string {
 	return fmt.Sprintf("ejected%s until %s (%s)", byWorkers(e), e.Until.Format(time.RFC3339), e.Reason)
 }
 
-// byWorkers returns the number of workers that ejected a backend; "": all of them.
+// byWorkers returns a phrase such as " by 2 of 4 workers" for an ejection, or "" if all workers ejected the backend.
 func byWorkers(e *admin.Ejection) string {
 	if e.Workers == e.Of {
 		return ""

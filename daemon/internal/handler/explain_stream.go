@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// stream explains a connection to a listener without routes. serverName is the name that the
-// client sends (SNI); "": it is not known.
+// stream explains a connection to a listener without routes. serverName is the name that the client sends (SNI), or ""
+// if it is unknown.
 func (e *explanation) stream(l *config.Listener, serverName string) {
 	pool, how := l.PoolFor(serverName), ""
 	if encrypted := l.PassthroughFor(serverName); l.Passthrough != nil && encrypted != "" {

@@ -1,8 +1,8 @@
-// Package handler answers the questions of operators, such as why a request goes to a backend, for which no single
-// part of the daemon has all facts. It combines those of node, workers and fast path into status, explanations,
-// traffic, captures, backups and keys.
+// Package handler implements the admin API. It answers operators' questions, such as why a request goes to a certain
+// backend, for which no single part of the daemon has all the facts. It combines data from the node, the workers and
+// the fast path into status, explanations, traffic, captures, backups and keys.
 //
-// It passes changes to package node, and converts its errors. Package admin has the HTTP side. Start at New.
+// It passes changes on to package node and converts the errors. Package admin implements the HTTP side. Start at New.
 package handler
 
 import (
@@ -30,15 +30,16 @@ type Parts struct {
 	Workers       Workers
 	Certificates  *acme.Manager
 	Timeline      *Timeline
-	Keys          *Keyring               // nil: standalone node
-	Packets       Capturer               // nil: no fast path
-	Lookups       *l4.NeighbourCheck     // nil: netlink is not available
-	Voters        Voters                 // nil: standalone node, or an external store
-	Store         func() api.StoreStatus // nil: standalone node
-	Problems      []api.Problem          // that last as long as this supervisor
+	Keys          *Keyring               // nil on a standalone node
+	Packets       Capturer               // nil without a fast path
+	Lookups       *l4.NeighbourCheck     // nil if netlink is not available
+	Voters        Voters                 // nil on a standalone node or with an external store
+	Store         func() api.StoreStatus // nil on a standalone node
+	Problems      []api.Problem          // fixed for the life of this supervisor
 	UpgradeAwaits func() string          // see admin.Status; it may be nil
 
-	Reload      func(context.Context, api.ChangeOptions) (api.ChangeResult, error)  // with an upgrade, if the file needs one
+	// Reload reads the configuration file again, and performs an upgrade if the change needs one.
+	Reload      func(context.Context, api.ChangeOptions) (api.ChangeResult, error)
 	Upgrade     func(ctx context.Context, binary string, a api.ChangeOptions) error // replaces workers and supervisor
 	RequestExit func()                                                              // drains the node and ends lbd
 	Now         func() time.Time                                                    // the displayed time
@@ -70,7 +71,8 @@ func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
 	return out, nil
 }
 
-// statusOf sends no request to the store, so that scrapes do not depend on it. It omits the routes, which may be 100 000.
+// statusOf builds the status without contacting the store, so that metrics scrapes do not depend on it. It omits the
+// routes, of which there may be 100 000.
 func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []stats.Sample) admin.Status {
 	if s.Serving {
 		s.Workers = c.parts.Workers.Workers()
@@ -110,7 +112,7 @@ func (c adminHandler) Samples() []stats.Sample {
 	return slices.Concat(c.parts.Node.Samples(), storeSamples(s.Store), problemSamples(verdict.Fold(c.watchedProblems(s))))
 }
 
-// Certificates lists the certificates of this node, in the order of the document.
+// Certificates lists this node's certificates, in the order of the configuration.
 func (c adminHandler) Certificates(context.Context) ([]api.Certificate, error) {
 	all := append([]api.Certificate{}, c.parts.Node.Snapshot().Certificates()...)
 	renewals := c.parts.Certificates.Renewals()

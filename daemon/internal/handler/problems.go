@@ -32,11 +32,13 @@ func (c adminHandler) recentTraffic(s *node.Snapshot) *verdict.Report {
 	return c.parts.Timeline.report(s.Name, inService)
 }
 
-// peersPerStep bounds how many nodes RecordProblems asks in each step, on average. A larger cluster is judged less often.
+// peersPerStep limits how many nodes RecordProblems asks per step, on average. In a larger cluster, the combined
+// traffic is judged less often.
 const peersPerStep = 16
 
-// RecordProblems makes an event of the start and the end of each problem, until the context ends. Every node judges its own traffic.
-// One of them also judges the sum, in which a quiet site can be broken although no node sees enough of its requests.
+// RecordProblems emits an event when a problem starts and when it ends, until ctx is done. Every node judges its own
+// traffic. One node also judges the cluster's combined traffic, which can reveal a broken low-traffic site even though
+// no single node sees enough of its requests.
 func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 	c := adminHandler{p}
 	past, _ := p.Node.Events(0)
@@ -110,7 +112,7 @@ func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
 		}
 		events, more = n.Events(after)
 		text := lastChange(events)
-		if text == "" || n.Turn() != nil { // after a turn of its loop, the node has published the change
+		if text == "" || n.Turn() != nil { // Turn waits for the node's loop, so the change is published afterwards
 			continue
 		}
 		now := n.Snapshot().Config

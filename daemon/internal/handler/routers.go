@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// unselectedVIPs reports the VIPs that the lists of all routers omit, unless a node answers ARP for them.
+// unselectedVIPs reports the VIPs that are in no router's vips list, unless a node answers ARP for them.
 func unselectedVIPs(c *config.BGPSettings, all []steering.Reach) (problems []api.Problem) {
 	if c == nil {
 		return nil

@@ -16,8 +16,8 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// markPaths adds the services whose path to a backend is down. If the pool has no other use, the
-// backend is down.
+// markPaths records, for each backend, the services that cannot reach it. If none of the pool's services can, and the
+// proxy does not use the pool, it marks the backend as down.
 func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]api.HealthReport) {
 	if len(s.Config.Services) == 0 {
 		return
@@ -29,7 +29,7 @@ func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]ap
 	for i := range all {
 		b := &all[i]
 		if b.Health == lb.Down.String() {
-			continue // the check of the pool has the better reason
+			continue // the pool's health check gives the better reason
 		}
 		var first api.HealthReport
 		for _, v := range services[b.Pool] {
@@ -51,7 +51,7 @@ func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]ap
 	}
 }
 
-// lastFailure returns the reason why a target is down, also while its probes begin to succeed.
+// lastFailure returns the reason why a target is down, even if its latest probes have begun to succeed.
 func lastFailure(r api.HealthReport) string {
 	if i := slices.IndexFunc(r.Last, func(c api.CheckResult) bool { return !c.OK }); i >= 0 {
 		return r.Last[i].Detail
@@ -69,7 +69,8 @@ func pathProblem(b admin.Backend) api.Problem {
 		Do: "on the backend, check /etc/lbd/agent.conf, `systemctl status lbd-agent`, the server and the firewall"}
 }
 
-// addPaths corrects the usable backends of services, and reports those whose probes do not decide.
+// addPaths subtracts unreachable backends from each service's usable count. It also reports services that ignore their
+// probes, or cannot send them.
 func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthReport) {
 	for i := range out.Services {
 		v := &out.Services[i]

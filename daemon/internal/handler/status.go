@@ -280,7 +280,7 @@ func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 // epochs when it no longer needs them.
 func differs(theirs, own node.ConfigStatus, views bool) string {
 	epochs := views
-	if theirs.Epoch != 0 && own.Epoch != 0 { // a node that starts has none
+	if theirs.Epoch != 0 && own.Epoch != 0 { // a starting node has no epoch yet
 		epochs = theirs.Epoch == own.Epoch
 	}
 	switch {

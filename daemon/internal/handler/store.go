@@ -46,7 +46,7 @@ func (c adminHandler) releaseVote(ctx context.Context) error {
 	return nil
 }
 
-// store returns the state of the store; nil: there is none.
+// store returns the state of the store, or nil if there is none.
 func (c adminHandler) store() *api.StoreStatus {
 	if c.parts.Store == nil {
 		return nil

@@ -27,8 +27,8 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// The timeline has the rates of the last hour, so that the dashboard has graphs when it opens. It also keeps the history
-// from which package verdict judges the traffic.
+// The timeline keeps the rates of the last hour, so that the dashboard can show graphs as soon as it opens. It also
+// keeps the history from which package verdict judges the traffic.
 //
 // The counters come from the supervisor, so the end of a worker loses no point. A file passes the points to the next
 // supervisor. All methods may be called concurrently. Start at Timeline.Run.
@@ -38,10 +38,10 @@ const (
 	span      = time.Hour
 	maxPoints = int(span / step)
 	saveEvery = 12              // points; a crash of the supervisor loses at most these
-	minWindow = 2 * time.Second // of the first rates of a page
+	minWindow = 2 * time.Second // shortest interval for a dashboard page's first rates
 )
 
-// TimelineOptions has the sources of a Timeline.
+// TimelineOptions configures where a Timeline gets its data and saves it.
 type TimelineOptions struct {
 	Workers     TimelineWorkers
 	Packets     func() []stats.Sample // lbd_xdp_packets_total
@@ -51,32 +51,34 @@ type TimelineOptions struct {
 	Log         *slog.Logger
 }
 
-// TimelineWorkers has the counters of all workers, like supervisor.Supervisor.
+// TimelineWorkers supplies the counters of all workers. supervisor.Supervisor implements it.
 type TimelineWorkers interface {
 	Stats() stats.Stats     // requests them from the workers
 	LastStats() stats.Stats // wakes no worker
 }
 
-// Reading has the counters of a node at one time. Do not modify them.
+// Reading holds a node's counters at one moment. Do not modify them.
 type Reading struct {
 	time    time.Time
 	stats   stats.Stats
 	packets []stats.Sample
 }
 
-// Timeline computes a point from each two readings.
+// Timeline computes a point from each pair of consecutive readings.
 type Timeline struct {
-	options         TimelineOptions
-	stepped         chan stats.Stats              // has the counters of the last step until RecordProblems takes them
-	clusterProblems atomic.Pointer[[]api.Problem] // what RecordProblems has last found in the sum of the nodes
+	options TimelineOptions
+	// stepped holds the counters of the last step until RecordProblems takes them.
+	stepped chan stats.Stats
+	// clusterProblems is what RecordProblems last found in the combined traffic of all nodes.
+	clusterProblems atomic.Pointer[[]api.Problem]
 
 	mu           sync.Mutex    // guards the fields below
 	points       []admin.Point // oldest first
-	added        int           // points since the start, with those of the file
+	added        int           // points added so far, including those loaded from the file
 	last, before Reading       // zero until Run begins
 	history      verdict.History
-	pools        map[string]string // by the label of a route
-	change       string            // for the next point
+	pools        map[string]string // pool name by route label
+	change       string            // describes a change, for the next point
 }
 
 // NewTimeline returns a recorder with the points of the previous supervisor.
@@ -106,8 +108,8 @@ func (r *Timeline) load(file string, into any) bool {
 	return err == nil
 }
 
-// Run adds points until the context ends. The workers must be running. If this supervisor has started with
-// an edit, edits has the result of verdict.EditedRoutes, and generation names the new configuration.
+// Run adds points until ctx is done. The workers must be running. If this supervisor started with an edited
+// configuration, edits is the result of verdict.EditedRoutes, and generation names the new configuration.
 func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]verdict.Edit) {
 	defer r.save()
 	first := r.reading(r.options.Workers.Stats())
@@ -129,7 +131,8 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 			return
 		case <-pace.After(step):
 		}
-		// The last counters of a busy worker are up to 10 s old, which would distort the rates. Those of an idle one are exact.
+		// A busy worker's cached counters are up to 10 s old, which would distort the rates, so fetch fresh ones. An
+		// idle worker's cached counters are exact.
 		reading := r.reading(r.options.Workers.LastStats())
 		now := totalsOf(reading)
 		if busy || now.responses() != then.responses() {
@@ -186,7 +189,8 @@ func (r *Timeline) Points(after int) (points []admin.Point, last int) {
 	return slices.Clone(r.points[max(0, len(r.points)-(r.added-after)):]), r.added
 }
 
-// Earlier returns counters of some seconds ago, from which current rates follow. It returns false until Run has begun.
+// Earlier returns the counters from a few seconds ago, from which current rates can be computed. It returns false until
+// Run has begun.
 func (r *Timeline) Earlier() (Reading, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -196,7 +200,7 @@ func (r *Timeline) Earlier() (Reading, bool) {
 	return r.last, !r.last.time.IsZero()
 }
 
-// count brings the history up to some counters, unless Run has not begun.
+// count updates the history with s, unless Run has not begun.
 func (r *Timeline) count(s stats.Stats) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -218,7 +222,8 @@ func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
 	}
 }
 
-// maxLabelledRoutes bounds the work of setPools. A later route that is slow stays a problem of its own beside that of its pool.
+// maxLabelledRoutes limits the work of setPools. If a route beyond this limit is slow, it is reported as a separate
+// problem instead of being merged with its pool's.
 const maxLabelledRoutes = 10_000
 
 func (r *Timeline) setPools(c *config.Config) {
@@ -244,13 +249,13 @@ func (r *Timeline) report(node string, inService map[lb.BackendID]bool) *verdict
 // maxLines bounds the names in one graph of a point.
 const maxLines = 8
 
-// totals has the cumulative counters that a point needs.
+// totals holds the cumulative counters that a point needs.
 type totals struct {
 	time              time.Time
 	classes           map[string]float64                   // requests by code_class
 	requests, errors  map[string]float64                   // by listener
 	packets           map[string]float64                   // by verdict
-	latency           [len(stats.TimingBounds) + 1]float64 // requests up to each bound, and all
+	latency           [len(stats.TimingBounds) + 1]float64 // cumulative requests up to each bound; the last entry is the total
 	cacheable, cached float64
 }
 
@@ -331,8 +336,8 @@ const (
 	maxName = 253
 )
 
-// percentile returns the time in seconds that a share of the requests since earlier totals took at most. It interpolates
-// inside a bucket, as Prometheus does.
+// percentile returns the latency in seconds within which the given share of the requests since then completed. It
+// interpolates inside a bucket, as Prometheus does.
 func (t totals) percentile(then totals, share float64) float32 {
 	rank := share * (t.responses() - then.responses())
 	var low, below float64

@@ -112,7 +112,7 @@ func classesOf(s stats.Series) map[string]float64 {
 	return classes
 }
 
-// latencyOf converts the response times of a backend; nil: it has sent no response.
+// latencyOf converts a backend's response times. It returns nil if the backend has sent no response.
 func latencyOf(t *stats.Timing) *admin.Latency {
 	if t == nil || len(t.Counts) != len(stats.TimingBounds)+1 {
 		return nil
