@@ -152,8 +152,8 @@ func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (ap
 	return c.lagging(done)
 }
 
-// unanswered classifies a change without a result. Its outcome is unknown if lbd may have received it, and
-// it has had no effect if lbd was busy.
+// unanswered classifies the error of a change that returned no result. If lbd was busy, the change had no effect. If
+// lbd may have received it, its outcome is unknown.
 func unanswered(err error) error {
 	if e, ok := errors.AsType[*admin.Error](err); ok && (e.Code == admin.CodeBusy || e.Code == admin.CodeRestart) {
 		return postponed{e}

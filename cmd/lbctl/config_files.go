@@ -47,9 +47,10 @@ new certificate together with its key. If the command fails, no file has changed
 		}}, &a)
 }
 
-// readDraft reads a configuration with the files that it names. lbd lists them, because they depend on its filters.
-// The node may be compromised, so each name must also stand in the text, and another host cannot select a directory.
-// For a file that is missing or forbidden here, lbd keeps the content that it has.
+// readDraft reads a configuration and the files that it refers to. lbd lists those files, because the list depends on
+// its filters. The node may be compromised, so lbctl sends only files whose names also appear in the text, and does not
+// let a remote host choose the directory. If a file is missing or unreadable here, lbd keeps the content that it
+// already has.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
 	if d.Text, err = c.readDocument(file); err != nil {
 		return d, err
@@ -90,7 +91,8 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	return d, nil
 }
 
-// locate returns the path of a name. A relative one is beside the applied file, or else beside that of the node.
+// locate returns the local path for a file name. It looks for a relative name beside the applied file first, and then
+// beside the node's configuration file.
 func locate(name, applied, node string) string {
 	if filepath.IsAbs(name) {
 		return name

@@ -18,23 +18,24 @@ import (
 // or backend.
 type drainable struct {
 	noun     string
-	arg      string // of the usage line; in brackets: optional
+	arg      string // the argument in the usage line, in brackets if it is optional
 	complete func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective)
 
 	drain, long, undrain string // help texts
-	empty, undrained     string // predicates of the results, such as "is empty"
-	abort                string // for the error of a timeout: the command that ends the rest at once
+	empty, undrained     string // how to describe the results, such as "is empty"
+	abort                string // shown after a timeout, to name the command that ends the rest at once
 
 	forcible bool // lbd may refuse the drain, so it has --force
 
 	qualify func(predicate string) string // adds the nodes for which a result is true; it may be nil
 
-	// report returns the result of --wait as an object and as a text; nil: the override, and the predicate empty.
+	// report returns the result of --wait as an object and as text. If it is nil, lbctl prints the override and the
+	// phrase in empty.
 	report func(name string) (result any, text string)
-	until  string // for the help of --wait; "": the object is empty
+	until  string // the end condition in the help for --wait; defaults to noun and empty
 
-	// send sends an override. It returns the override, and the name of its object if the
-	// command line may lack it.
+	// send sends an override. It returns the override and the name of its object, which the command line may have
+	// omitted.
 	send func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (override any, object string, err error)
 	// progress returns what is left, such as "2 connections open", and whether the drain is
 	// over.
@@ -106,8 +107,8 @@ func (c *ctl) undrain(d drainable) *cobra.Command {
 	return ifMatchFlag(cmd, &a)
 }
 
-// awaitDrained waits until nothing is left. The counters are complete only after every worker
-// has applied the drain, so it repeats a drain that some worker lacks.
+// awaitDrained waits until nothing is left. The counters are complete only once every worker has applied the drain, so
+// it resends the drain until they all have.
 func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied bool, limit time.Duration) error {
 	err := c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)

@@ -25,7 +25,7 @@ const (
 	exitUnreachable = 7
 	exitDegraded    = 8
 	exitNoQuorum    = 9  // nothing was changed
-	exitDiffers     = 10 // only of config diff
+	exitDiffers     = 10 // used only by config diff
 )
 
 // usage is an error in the command line.

@@ -85,12 +85,13 @@ binary must be beside lbctl or in PATH. The result shows no backends and no pack
 	return cmd
 }
 
-// explainFile runs lbd, because only that program has the route selection and the operator's own filters.
+// explainFile runs lbd to explain a file, because only that binary contains the route selection and the operator's own
+// filters.
 func explainFile(ctx context.Context, file string, q admin.ExplainRequest) (e admin.Explanation, err error) {
 	if q.URL == "" {
 		return e, usage{errors.New("-c needs a URL, because the path of a packet depends on the running node")}
 	}
-	self, _ := os.Executable() // without it, PATH remains
+	self, _ := os.Executable() // if this fails, PATH is still searched
 	lbd, err := exec.LookPath(filepath.Join(filepath.Dir(self), "lbd"))
 	if err != nil {
 		if lbd, err = exec.LookPath("lbd"); err != nil {

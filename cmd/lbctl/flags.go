@@ -30,7 +30,7 @@ func forceFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	return cmd
 }
 
-// requestFlag adds the flag --request-id to a command that edits the document.
+// requestFlag adds the flag --request-id to a command that edits the shared configuration.
 func requestFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().StringVar(&a.Request, "request-id", "", "in a cluster, apply the change at most once, even if it is sent again with this ID")
 	return cmd

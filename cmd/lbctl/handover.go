@@ -16,14 +16,14 @@ import (
 
 // handover sums up the drains of old workers, for an upgrade or the drain of a worker.
 type handover struct {
-	Connections *stats.Handover `json:"connections,omitempty"`     // nil: no worker has reported them
-	Until       time.Time       `json:"linger_until,omitzero"`     // zero: no connection lingers
-	Earlier     int             `json:"earlier_workers,omitempty"` // of earlier upgrades and drains, which still run
+	Connections *stats.Handover `json:"connections,omitempty"`     // nil if no worker has reported them
+	Until       time.Time       `json:"linger_until,omitzero"`     // zero if no connection lingers
+	Earlier     int             `json:"earlier_workers,omitempty"` // workers from earlier upgrades and drains that are still running
 
 	draining int // workers with connections that may still move or close soon
 }
 
-// handoverOf adds up drains. Of the workers, it counts those that drain without a report.
+// handoverOf adds up drains. It also counts the workers that are draining but have not reported yet.
 func handoverOf(drains []stats.WorkerDrain, workers []api.Worker) (h handover) {
 	for _, d := range drains {
 		if d.Connections != nil {
@@ -45,7 +45,7 @@ func handoverOf(drains []stats.WorkerDrain, workers []api.Worker) (h handover) {
 	return h
 }
 
-// drainsSince returns the drains that an earlier status lacks.
+// drainsSince returns the drains that have started since an earlier status.
 func drainsSince(before, now admin.Status) []stats.WorkerDrain {
 	return slices.DeleteFunc(slices.Clone(now.Drains), func(d stats.WorkerDrain) bool { return hasDrain(before, d) })
 }
@@ -64,7 +64,7 @@ func hasDrain(s admin.Status, d stats.WorkerDrain) bool {
 	return slices.ContainsFunc(s.Drains, func(o stats.WorkerDrain) bool { return o.PID == d.PID && o.Worker == d.Worker })
 }
 
-// progress returns the counts so far, after a text.
+// progress returns text followed by the counts so far.
 func (h handover) progress(text string) string {
 	c := h.Connections
 	if c == nil {

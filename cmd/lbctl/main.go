@@ -1,7 +1,7 @@
 // Lbctl controls a Cirque load balancer over its admin socket.
 //
-// Results go to stdout and messages to stderr. exit.go has the exit codes, and each noun
-// has a file. Start at run.
+// Results go to stdout and messages to stderr. exit.go defines the exit codes, and each noun (backend, node and so on)
+// has its own file. Start at run.
 package main
 
 import (

@@ -15,11 +15,10 @@ import (
 
 var formats = []string{"table", "wide", "json", "yaml", "name"}
 
-// table is a table with headings. -o wide also shows the columns after the first narrow
-// ones.
+// table is a table with headings. By default only the first narrow columns are shown, and -o wide shows all.
 type table struct {
 	heads  []string
-	narrow int // columns of -o table; 0: all
+	narrow int // number of columns for -o table; 0 means all
 	rows   [][]string
 	names  []string // one per row, for -o name
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A request ends when the daemon has not responded for requestTimeout, neither to it nor to a probe.
+// A request times out when the daemon has answered neither it nor a liveness probe for requestTimeout.
 const (
 	requestTimeout = 2 * time.Minute
 	probeEvery     = 15 * time.Second
@@ -30,7 +30,7 @@ type ctl struct {
 	out, errs io.Writer
 	address   string
 	format    string
-	remote    *admin.Client // it keeps the connection by ssh
+	remote    *admin.Client // cached, so that the ssh connection is reused
 	onlyNode  string        // see coverCluster
 	parsed    bool          // the command line is valid, and the command runs
 }
@@ -171,9 +171,8 @@ func (c *ctl) client() *admin.Client {
 	return c.remote
 }
 
-// socket returns the path of the admin API: from --addr or LBCTL_ADDR, or the path of a
-// default configuration. For other users than root, the socket of their own lbd has
-// priority, and members of the deploy group get their socket.
+// socket returns the path of the admin socket, from --addr, LBCTL_ADDR or the default configuration. A user other than
+// root gets their own lbd's socket if it exists. Members of the deploy group get the deploy socket.
 func (c *ctl) socket() string {
 	if a := cmp.Or(c.address, os.Getenv("LBCTL_ADDR")); a != "" {
 		return strings.TrimPrefix(a, "unix://")
@@ -207,8 +206,8 @@ func withTimeout(cmd *cobra.Command) (context.Context, context.CancelFunc) {
 	})
 }
 
-// whileAlive returns a context that lasts while probes succeed, because a large configuration on a busy host can
-// take any time. The daemon bounds each of its steps.
+// whileAlive returns a context that lasts as long as probes succeed. A fixed timeout would not do, because applying a
+// large configuration on a busy host can take arbitrarily long. The daemon limits each of its own steps.
 func whileAlive(ctx context.Context, probe func(context.Context) error) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	silent := time.AfterFunc(requestTimeout, func() { cancel(fmt.Errorf("no response for %s: %w", requestTimeout, context.DeadlineExceeded)) })

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// ownOutputs lists the outputs of lbctl that the admin API does not have, by name.
+// ownOutputs maps names to the lbctl outputs that are not part of the admin API.
 var ownOutputs = map[string]any{
 	"findings": []doctor.Finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{}, "key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},
 	"canaries": []api.Canary{}, "canary-command": api.CanaryCommand{},

@@ -15,7 +15,7 @@ func (c *ctl) coverCluster(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// view returns the client of a command with coverCluster. It warns of nodes that do not respond.
+// view returns the client for a command set up by coverCluster. It warns about nodes that do not respond.
 func (c *ctl) view() *admin.Client {
 	return c.client().On(c.viewed(), func(nodes []string) {
 		c.printError("warning: the result lacks these nodes, which did not respond: %s", words.SomeOf(nodes))

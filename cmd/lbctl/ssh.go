@@ -39,7 +39,7 @@ func sshArguments(address string) ([]string, error) {
 		args = append(args, "-p", u.Port())
 	}
 	args = append(args, "--", u.Hostname(), "lbctl", "dial-stdio")
-	if len(u.Path) > 1 { // a shell on the host reads it
+	if len(u.Path) > 1 { // quoted, because the remote shell parses it
 		args = append(args, "--addr", "'"+strings.ReplaceAll(u.Path, "'", `'\''`)+"'")
 	}
 	return args, nil
@@ -91,7 +91,7 @@ func (c *ctl) dialStdio() *cobra.Command {
 			defer conn.Close()
 			fmt.Fprint(c.out, connectedLine)
 			go func() {
-				_, _ = io.Copy(conn, c.in) // the client has ended, so lbd must not begin its change
+				_, _ = io.Copy(conn, c.in) // once the client is gone, close the socket so that lbd does not begin its change
 				conn.Close()
 			}()
 			if _, err := io.Copy(c.out, conn); !errors.Is(err, net.ErrClosed) && !errors.Is(err, os.ErrClosed) {

@@ -89,8 +89,8 @@ func (c *ctl) runUpgrade(cmd *cobra.Command, o admin.UpgradeRequest, a api.Chang
 	return c.printResult(upgraded{o, h}, o.Binary, "the new workers are serving; the old workers %s%s", state, h.summary())
 }
 
-// awaitSupervisor returns when the node serves again in the view of its peers. It repeats a request that fails, because
-// no process listens at the socket while the old supervisor replaces a new one that has crashed.
+// awaitSupervisor returns once the node's peers see it serving again. It retries failed requests, because nothing
+// listens on the socket while the old supervisor takes over from a new one that has crashed.
 func (c *ctl) awaitSupervisor(cmd *cobra.Command, limit time.Duration) error {
 	return c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)

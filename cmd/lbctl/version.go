@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// versions has the versions of lbctl and of the running lbd.
+// versions holds the versions of lbctl and of the running lbd.
 type versions struct {
 	Lbctl admin.Version  `json:"lbctl"`
 	Lbd   *admin.Version `json:"lbd,omitempty"`

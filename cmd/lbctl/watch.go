@@ -41,8 +41,7 @@ func (c *ctl) repeat(cmd *cobra.Command, watch bool, f func() error) error {
 	}
 }
 
-// untilInterrupted drops the error of an interruption, because it is the only end of such a
-// command.
+// untilInterrupted drops the error caused by an interrupt, because that is the normal way to end a watching command.
 func untilInterrupted(cmd *cobra.Command, err error) error {
 	if cmd.Context().Err() != nil {
 		return nil
@@ -140,7 +139,7 @@ func (p *progress) end() {
 	}
 }
 
-// fileOf returns the file behind a reader or writer; nil: there is none.
+// fileOf returns the file behind a reader or writer, or nil if there is none.
 func fileOf(w any) *os.File {
 	if s, ok := w.(*sink); ok {
 		w = s.Writer

@@ -63,8 +63,9 @@ in lbctl route list, or its conditions as lbctl status quotes them.`}
 	})
 }
 
-// listingFailures lets a command list the failed requests. If it takes an argument, it lists those for which nameOf returns that.
-// resolve returns the name of the object that an argument stands for, or "" if there is none.
+// listingFailures makes a command list the failed requests. Given an argument, it lists only those for which nameOf
+// returns that name. resolve maps an argument, such as a route number, to the object's name, or to "" if there is no
+// such object.
 func (c *ctl) listingFailures(cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string) *cobra.Command {
 	last := cmd.Flags().UintP("last", "n", shownFailures, "number of failures to print, taken from each cause in turn")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -95,8 +96,8 @@ func (c *ctl) listingFailures(cmd *cobra.Command, nameOf func(stats.FailedReques
 	return c.coverCluster(cmd)
 }
 
-// failuresAt returns the last failed requests at a backend. The rest of `why backend` also works without them, on the sockets that
-// do not reveal clients and paths.
+// failuresAt returns a backend's last failed requests. It only warns on an error, so that the rest of `why backend`
+// still works on the sockets that do not reveal clients and paths.
 func (c *ctl) failuresAt(ctx context.Context, backend string) []stats.FailedRequest {
 	all, err := c.quietView().FailedRequests(ctx)
 	if err != nil {
