@@ -4,12 +4,12 @@
 
 const $ = (id) => document.getElementById(id);
 const span = 3600e3; // milliseconds that the graphs show
-const gap = 12e3; // between points with no line between them: the supervisor did not run
-const rateWindow = 5e3; // of the current rates
+const gap = 12e3; // no line joins points this many milliseconds apart, because the supervisor was not running
+const rateWindow = 5e3; // milliseconds over which current rates are computed
 const classes = ["2xx", "3xx", "4xx", "5xx"];
 const chartHeight = 140;
 const events = [];
-let points = []; // of the graphs, from the node
+let points = []; // the graphs' data, sent by the node
 let recent = []; // counters of the last seconds, oldest first
 let shown = null; // the status of the last look
 

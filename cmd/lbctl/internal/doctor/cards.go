@@ -11,7 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// detachFirst precedes a fix that needs a new attachment. A restart alone keeps the program, because its removal takes many links down.
+// detachFirst starts the text of a fix that needs the XDP program to be attached again. A restart alone keeps the
+// program attached, because detaching it takes the link down on many cards.
 const detachFirst = "stop lbd; lbd detach; "
 
 // cardsOf returns the cards at or below an interface; none if the kernel does not list them.
@@ -26,7 +27,7 @@ func cardsOf(l netlink.Link) (cards []netdev.Card) {
 	return cards
 }
 
-// genericFix returns the way from generic to native XDP on an interface of this type.
+// genericFix returns advice on switching from generic to native XDP on an interface of this type.
 func (p *checkedHost) genericFix(name, kind string, cards []netdev.Card) string {
 	switch {
 	case p.config != nil && p.config.Fastpath.Mode == lb.FastpathGeneric:

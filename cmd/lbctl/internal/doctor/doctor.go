@@ -17,10 +17,10 @@ import (
 // Options select what Examine checks.
 type Options struct {
 	File         string   // the configuration
-	FileRequired bool     // the operator has named File: it must exist, and the file of the running lbd does not replace it
-	Interfaces   []string // to check for XDP; nil: fastpath.interfaces
+	FileRequired bool     // the operator named File, so it must exist and overrides the running lbd's file
+	Interfaces   []string // checked for XDP; defaults to fastpath.interfaces
 
-	Socket string                                      // of lbd, for messages
+	Socket string                                      // lbd's admin socket, for messages
 	Status func(context.Context) (admin.Status, error) // queries lbd
 }
 
@@ -30,7 +30,7 @@ type Finding struct {
 	Result string `json:"result"` // ok | warn | fail
 	Found  string `json:"found"`
 	Fix    string `json:"fix,omitempty"` // the command that fixes the problem
-	Lacks  bool   `json:"-"`             // it is about a privilege or a kernel feature
+	Lacks  bool   `json:"-"`             // a privilege or a kernel feature is missing
 }
 
 func ok(check, found string) Finding { return Finding{Check: check, Result: "ok", Found: found} }

@@ -23,9 +23,9 @@ import (
 // checkedHost is this host, with its configuration and the running lbd.
 type checkedHost struct {
 	root       string         // prefix of /proc and /sys, for tests
-	config     *config.Config // nil: there is none, or it is invalid
+	config     *config.Config // nil if it is missing or invalid
 	interfaces []string
-	daemon     *admin.Status // nil: lbd does not respond
+	daemon     *admin.Status // nil if lbd does not respond
 }
 
 // Examine runs all checks, and returns their results in a fixed order. It changes nothing.
@@ -33,7 +33,7 @@ func Examine(ctx context.Context, o Options) []Finding {
 	p := &checkedHost{interfaces: o.Interfaces}
 	daemon := p.callDaemon(ctx, o)
 	if p.daemon != nil && !o.FileRequired {
-		if _, err := os.Stat(p.daemon.File); err == nil { // a Go program has no file, and that of a container is elsewhere
+		if _, err := os.Stat(p.daemon.File); err == nil { // a Go program has no file, and a container's file is at another path
 			o.File = p.daemon.File
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // returns lines.
 type model struct {
 	last  admin.Traffic
-	since time.Duration // time between the last two samples; 0: there is only one
+	since time.Duration // time between the last two samples; 0 until there are two
 
 	listeners, backends []rate
 	packets             []rate
@@ -28,14 +28,14 @@ type model struct {
 	first      int    // the first backend shown
 	filter     string
 	typing     bool   // keys go to filter
-	confirming string // a question that y confirms
+	confirming string // the pending question, which the y key confirms
 	paused     bool
 	message    string
 	blocks     bool                 // the terminal shows Unicode block characters
 	override   *api.BackendOverride // confirmed override; its executor clears it
 }
 
-// rate has the rates of a listener or backend between two samples.
+// rate holds the rates of a listener or backend between two samples.
 type rate struct {
 	name, state         string
 	connections, active int
@@ -57,7 +57,7 @@ type column struct {
 	width int
 	cell  func(rate) string
 	order func(a, b rate) int
-	spare int // order in which columns disappear in a narrow terminal, the greatest first; 0: never
+	spare int // order in which columns disappear in a narrow terminal, highest first; 0 is never hidden
 }
 
 var columns = []column{
@@ -105,7 +105,7 @@ func (m *model) learn(t admin.Traffic) {
 	}
 }
 
-// memory bounds the samples of the curves.
+// memory is how many samples the curves keep.
 const memory = 300
 
 func (m *model) remember() {

@@ -14,7 +14,7 @@ import (
 // screen is a terminal that shows lines and reads keys.
 type screen struct {
 	in, out *os.File
-	restore func() // the mode of the terminal
+	restore func() // restores the terminal's mode
 	colour  bool
 	blocks  bool // the terminal shows Unicode block characters
 	keys    chan string

@@ -1,4 +1,4 @@
-// Package top shows an operator with only a terminal where traffic goes and fails right now. `lbctl top` runs a
+// Package top is a live terminal view of where traffic goes and where it fails. `lbctl top` runs a
 // Viewer, which reads the counters of the admin API at intervals.
 //
 // model.go turns counters into rates and handles keys, view.go lays out the lines, and screen.go drives the
@@ -29,7 +29,7 @@ type Client interface {
 // Viewer shows the traffic of one lbd.
 type Viewer struct {
 	Client  Client
-	Timeout time.Duration // of each request
+	Timeout time.Duration // time limit for each request
 	Every   time.Duration // between two updates; it must be positive
 }
 

@@ -30,7 +30,7 @@ type line struct {
 	alarm [2]int
 }
 
-// lines returns the view for a terminal of this size; 0: unlimited.
+// lines returns the view for a terminal of this size. A size of 0 means no limit.
 func (m *model) lines(width, height int) []line {
 	out := append([]line{{text: m.headline(), look: bold}}, m.curves(width, height)...)
 	out = append(out, m.listenerLines(width)...)
@@ -226,8 +226,8 @@ func (m *model) fitting(width, name int) []column {
 	return shown
 }
 
-// row returns the line of a backend or the heading, where an arrow marks the order, and the
-// position of the errors in it.
+// row returns a backend's line or the heading, and the position of the errors in that line. In the
+// heading, an arrow marks the sort order.
 func (m *model) row(r rate, shown []column, name int, head bool) (text string, errors [2]int) {
 	for i, c := range shown {
 		value := c.cell(r)
