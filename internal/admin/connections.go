@@ -24,7 +24,7 @@ var connectionParams = []param{
 }
 
 func (a *endpointServer) connections(c *call) (err error) {
-	query := c.r.URL.Query() // endpoint.known has validated the numbers
+	query := c.r.URL.Query() // endpoint.checkParams has validated the numbers
 	q := stats.ConnectionQuery{Limit: stats.DefaultConnections}
 	q.Route, q.Backend = query.Get("route"), query.Get("backend")
 	q.Age, _ = time.ParseDuration(query.Get("age"))
