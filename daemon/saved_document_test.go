@@ -27,7 +27,7 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 		t.Fatal("the document is valid")
 	}
 	got, code := describeError(err, "run")
-	if code != exitConfig || !strings.Contains(got, "the document:2:") || !strings.Contains(got, "lbctl config apply") ||
+	if code != exitConfig || !strings.Contains(got, "the shared configuration:2:") || !strings.Contains(got, "lbctl config apply") ||
 		strings.Contains(got, "lbd validate") || strings.Contains(got, "secret") {
 		t.Errorf("exit status %d: %s", code, got)
 	}
@@ -35,7 +35,7 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 
 func TestAMissingFileOfTheSavedDocumentIsNotBlamedOnTheVersion(t *testing.T) {
 	c, err := config.ParseWith(nil, []byte(`listeners: { web: { bind: ":80" } }
-routes: [{ match: { client: { file: /etc/lbd/offices } }, respond: { status: 200 } }]`), config.Options{Objects: "the document"})
+routes: [{ match: { client: { file: /etc/lbd/offices } }, respond: { status: 200 } }]`), config.Options{Objects: "the shared configuration"})
 	if err != nil {
 		t.Fatal(err)
 	}

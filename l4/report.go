@@ -99,7 +99,7 @@ func (d *Datapath) Samples() []stats.Sample {
 	if packets == nil {
 		return samples
 	}
-	samples = append(samples, stats.Sample{Name: "lbd_stragglers_destroyed_total", Value: float64(d.destroyed.Load())})
+	samples = append(samples, stats.Sample{Name: "lbd_nat_flows_ended_total", Value: float64(d.destroyed.Load())})
 	return slices.Concat(samples, packets, d.driverSamples(), d.serviceSamples(), d.natSamples())
 }
 

@@ -76,7 +76,7 @@ func TestDocumentedCommandsWork(t *testing.T) {
 func documented(t *testing.T, page, line string) {
 	t.Helper()
 	dir := t.TempDir()
-	n := newFakeNode("document")
+	n := newFakeNode("shared")
 	stop, err := serve(filepath.Join(dir, "s"), n)
 	if err != nil {
 		t.Fatal(err)

@@ -368,7 +368,7 @@ func (n *fakeNode) Apply(_ context.Context, d api.Draft, a api.ChangeOptions) (a
 func (n *fakeNode) Adopt(context.Context, api.ChangeOptions) (api.ChangeResult, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.status.Owner = "document"
+	n.status.Owner = "shared"
 	n.counter++
 	return api.ChangeResult{Generation: n.running(), Changed: true}, nil
 }
@@ -476,11 +476,11 @@ func (n *fakeNode) RecoverStore(context.Context, api.ChangeOptions) (admin.Recov
 func (n *fakeNode) Backup(context.Context) (admin.Backup, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return admin.Backup{Version: admin.BackupVersion, Node: "edge-1", Parts: map[string]json.RawMessage{"document": []byte(`"pools: {}"`)}}, nil
+	return admin.Backup{Version: admin.BackupVersion, Node: "edge-1", Parts: map[string]json.RawMessage{"config": []byte(`"pools: {}"`)}}, nil
 }
 
 func (n *fakeNode) Restore(ctx context.Context, b admin.Backup, a api.ChangeOptions) (api.ChangeResult, error) {
-	if string(b.Parts["document"]) != `"pools: {}"` {
+	if string(b.Parts["config"]) != `"pools: {}"` {
 		return api.ChangeResult{}, &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no shared configuration"}
 	}
 	return n.Adopt(ctx, a)

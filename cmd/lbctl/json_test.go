@@ -36,7 +36,7 @@ func compareOutput(t *testing.T, name string, got []byte) {
 func TestJSONMatchesItsSchema(t *testing.T) {
 	now = func() time.Time { return long.Add(3 * time.Hour) }
 	t.Cleanup(func() { now = time.Now })
-	n := newFakeNode("document")
+	n := newFakeNode("shared")
 	path := filepath.Join(t.TempDir(), "lbd.sock")
 	stop, err := serve(path, n)
 	if err != nil {

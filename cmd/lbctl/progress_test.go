@@ -98,7 +98,7 @@ func TestWaitsShowTheirProgressOnATerminal(t *testing.T) {
 	} {
 		t.Run(c.command, func(t *testing.T) {
 			t.Parallel()
-			n := newFakeNode("document")
+			n := newFakeNode("shared")
 			n.drains = 8
 			socket := filepath.Join(t.TempDir(), "lbd.sock")
 			leaves := make(chan struct{}, 1)

@@ -114,7 +114,7 @@ func known(t *testing.T, c admin.Control) (socket string) {
 // slashes.
 func TestBashCompletesWithoutItsPackage(t *testing.T) {
 	needs(t, "bash")
-	w := typing(t, known(t, newFakeNode("document")), "bash", "--norc", "--noprofile", "-i")
+	w := typing(t, known(t, newFakeNode("shared")), "bash", "--norc", "--noprofile", "-i")
 	w.types("declare -F _get_comp_words_by_ref || echo a''lone\n", "alone")
 	w.types("source "+completionOf(t, "bash", "lbctl.bash")+"; echo re''ady\n", "ready")
 	w.types("lbctl backend dr\t", "drain $")
@@ -134,7 +134,7 @@ func TestBashCompletesWithItsPackage(t *testing.T) {
 	if _, err := os.Stat(completion); err != nil {
 		t.Skip("needs the package bash-completion")
 	}
-	w := typing(t, known(t, newFakeNode("document")), "bash", "--norc", "--noprofile", "-i")
+	w := typing(t, known(t, newFakeNode("shared")), "bash", "--norc", "--noprofile", "-i")
 	w.types("source "+completion+"; source "+completionOf(t, "bash", "lbctl.bash")+"; echo re''ady\n", "ready")
 	w.types("lbctl backend drain ap\t", `app/10\.0\.1\.$`)
 	w.types("2\t", `2:8080 $`)
@@ -142,7 +142,7 @@ func TestBashCompletesWithItsPackage(t *testing.T) {
 
 func TestZshCompletes(t *testing.T) {
 	needs(t, "zsh")
-	w := typing(t, known(t, newFakeNode("document")), "zsh", "-f", "-i")
+	w := typing(t, known(t, newFakeNode("shared")), "zsh", "-f", "-i")
 	w.types(fmt.Sprintf("fpath=(%s $fpath); autoload -U compinit; compinit -u -D; echo re''ady\n", filepath.Dir(completionOf(t, "zsh", "_lbctl"))), "ready")
 	w.types("lbctl backend dr\t", "drain $")
 	w.types("ap\t", `app/10\.0\.1\.`)
@@ -151,7 +151,7 @@ func TestZshCompletes(t *testing.T) {
 
 func TestFishCompletes(t *testing.T) {
 	needs(t, "fish")
-	socket, script := known(t, newFakeNode("document")), completionOf(t, "fish", "lbctl.fish")
+	socket, script := known(t, newFakeNode("shared")), completionOf(t, "fish", "lbctl.fish")
 	for line, want := range map[string]string{
 		"lbctl backend dr":       "drain\t",
 		"lbctl backend drain ap": "app/10.0.1.1:8080\tup\napp/10.0.1.2:8080\tup\n",

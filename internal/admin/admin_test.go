@@ -231,11 +231,11 @@ func (f *fake) RecoverStore(_ context.Context, a api.ChangeOptions) (Recovery, e
 }
 
 func (f *fake) Backup(context.Context) (Backup, error) {
-	return Backup{Version: BackupVersion, Node: "edge-1", Parts: map[string]json.RawMessage{"document": []byte(`"pools: {}"`)}}, nil
+	return Backup{Version: BackupVersion, Node: "edge-1", Parts: map[string]json.RawMessage{"config": []byte(`"pools: {}"`)}}, nil
 }
 
 func (f *fake) Restore(_ context.Context, b Backup, a api.ChangeOptions) (api.ChangeResult, error) {
-	return api.ChangeResult{DryRun: a.DryRun}, f.changed("restore "+string(b.Parts["document"]), a)
+	return api.ChangeResult{DryRun: a.DryRun}, f.changed("restore "+string(b.Parts["config"]), a)
 }
 
 func (f *fake) PurgeCache(_ context.Context, p api.CachePurge, a api.ChangeOptions) (api.CachePurged, error) {

@@ -32,7 +32,7 @@ type AuditEntry struct {
 	Generation string    `json:"generation,omitempty"` // result of the change
 	DryRun     bool      `json:"dry_run,omitempty"`
 	// Rejected is the error, or "" if the change was applied. Other builds read its JSON key from the same file.
-	Rejected string `json:"refused,omitempty"`
+	Rejected string `json:"rejected,omitempty"`
 }
 
 // AuditLog is a bounded log of changes, with one JSON object per line. A full file is

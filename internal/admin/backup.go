@@ -18,7 +18,7 @@ type Backup struct {
 	Version int                        `json:"version"`
 	Time    time.Time                  `json:"time"`
 	Node    string                     `json:"node"`  // the node that made the backup
-	Parts   map[string]json.RawMessage `json:"parts"` // document, files, overrides and replicated records
+	Parts   map[string]json.RawMessage `json:"parts"` // config, files, overrides and replicated records
 }
 
 // restore replaces the state of the cluster.

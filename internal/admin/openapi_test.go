@@ -37,7 +37,7 @@ var bodies = map[string]string{
 	"POST /v1/canaries/command":   `{"pool":"next","action":"pause"}`,
 	"POST /v1/certificates/renew": `{"name":"shop.example"}`,
 	"POST /v1/cluster/keys":       `{"action":"use","key":"0a1b2c3d"}`,
-	"POST /v1/cluster/restore":    `{"version":1,"time":"2026-12-21T12:00:00Z","node":"edge-1","parts":{"document":""}}`,
+	"POST /v1/cluster/restore":    `{"version":1,"time":"2026-12-21T12:00:00Z","node":"edge-1","parts":{"config":""}}`,
 }
 
 // description returns the OpenAPI description that a handler serves.

@@ -19,10 +19,10 @@ type Status struct {
 	State       string              `json:"state"`               // starting | serving | not ready | witness | draining | empty
 	Withdrawn   bool                `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
 	Generation  string              `json:"generation"`
-	Document    string              `json:"document,omitempty"` // revision of the shared configuration, if that owns the objects
-	Since       time.Time           `json:"since,omitzero"`     // start of the generation
-	Trial       *api.Trial          `json:"trial,omitempty"`    // nil unless a confirmation is pending
-	Owner       string              `json:"owner"`              // owner of the objects: file | document
+	Document    string              `json:"shared_generation,omitempty"` // revision of the shared configuration, if that owns the objects
+	Since       time.Time           `json:"since,omitzero"`              // start of the generation
+	Trial       *api.Trial          `json:"trial,omitempty"`             // nil unless a confirmation is pending
+	Owner       string              `json:"owner"`                       // owner of the objects: file | shared
 	File        string              `json:"file"`
 	Fastpath    Fastpath            `json:"fastpath"`
 	Connections int                 `json:"connections"`
@@ -270,11 +270,11 @@ type Node struct {
 	Listed      bool       `json:"listed"` // owns rows in the current epoch
 	Weight      int        `json:"weight"`
 	View        uint16     `json:"view,omitempty"`
-	InSync      bool       `json:"in_sync"`              // the node has the same epoch and objects as this one
-	Differs     string     `json:"differs,omitempty"`    // the part that differs from this node: epoch | objects
-	Generation  string     `json:"generation,omitempty"` // the node's running generation
-	Document    string     `json:"document,omitempty"`   // revision of the shared configuration that the node runs
-	Drift       *api.Drift `json:"drift,omitempty"`      // the revision that the node fails to build
+	InSync      bool       `json:"in_sync"`                     // the node has the same epoch and objects as this one
+	Differs     string     `json:"differs,omitempty"`           // the part that differs from this node: epoch | objects
+	Generation  string     `json:"generation,omitempty"`        // the node's running generation
+	Document    string     `json:"shared_generation,omitempty"` // revision of the shared configuration that the node runs
+	Drift       *api.Drift `json:"drift,omitempty"`             // the revision that the node fails to build
 	Connections *int       `json:"connections,omitempty"`
 	Since       time.Time  `json:"since,omitzero"`
 }

@@ -120,7 +120,7 @@ type Trial struct {
 
 // Drift is a document of the cluster that a node cannot build.
 type Drift struct {
-	Document state.Generation `json:"document"`
+	Document state.Generation `json:"shared_generation"`
 	Text     string           `json:"text"` // the error, with its line
 }
 
@@ -130,7 +130,7 @@ type HistoryEntry struct {
 	Time       time.Time        `json:"time"`
 	By         string           `json:"by"`     // such as "uid 0 (pid 4711)"
 	Action     string           `json:"action"` // such as "apply" or "rollback to 41@edge-1"
-	Owner      string           `json:"owner"`  // of the objects: file | document
+	Owner      string           `json:"owner"`  // of the objects: file | shared
 	Current    bool             `json:"current"`
 	Bytes      int              `json:"bytes"`
 	Error      string           `json:"error,omitempty"` // why the entry cannot be read

@@ -27,7 +27,7 @@ const (
 	OpPrepare    = "prepare"    // build a configuration            PackedConfig + fd of its files
 	OpCommit     = "commit"     // switch to it                     CommitRequest
 	OpAbort      = "abort"      // discard it
-	OpConfig     = "document"   // return the current configuration -> PackedConfig + fd of its files
+	OpConfig     = "config"     // return the current configuration -> PackedConfig + fd of its files
 	OpAccept     = "accept"     // accept on exactly these slots    []SlotThread
 	OpDatagrams  = "udp"        // replace the UDP sockets of an address DatagramRequest + fds
 	OpSteering   = "steering"   // return their steering            netip.AddrPort -> + fds
@@ -41,7 +41,7 @@ const (
 	OpCached     = "cached"     // explain the cache for a request  api.CacheQuery -> api.CacheExplanation
 	OpServed     = "served"     // recent responses of a backend    ServedRequest -> bool
 	OpTickets    = "tickets"    // keys of session tickets          [][]byte of 32 bytes each
-	OpHeartbeat  = "pulse"      // record heartbeats in this array  + fd
+	OpHeartbeat  = "heartbeat"  // record heartbeats in this array  + fd
 	OpLogs       = "logs"       // replace the logs                 LogsRequest + fds
 	OpTake       = "take"       // receive connections by this socket + fd
 	OpGive       = "give"       // hand over connections by this socket + fd

@@ -65,7 +65,7 @@ func (s Dir) WriteLastGood(data []byte) error {
 	return syncDir(s.Path)
 }
 
-func (s Dir) refused() string { return filepath.Join(s.Path, "refused-reload") }
+func (s Dir) refused() string { return filepath.Join(s.Path, "rejected-reload") }
 
 // ReadRefused returns the data of WriteRefused. The caller verifies it.
 func (s Dir) ReadRefused() ([]byte, error) { return ReadBounded(s.refused(), 1<<20) }

@@ -34,7 +34,7 @@ func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 			objects.Files = all
 			return api.ChangeResult{}, nil
 		})},
-		{"document", func() any { return string(objects.Text) }, restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
+		{"config", func() any { return string(objects.Text) }, restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
 			objects.Text = []byte(text)
 			return c.parts.Node.Config().RestoreObjects(ctx, objects, a)
 		})},
@@ -89,7 +89,7 @@ func (c adminHandler) Restore(ctx context.Context, b admin.Backup, a api.ChangeO
 			if err != nil {
 				return done, err
 			}
-			if p.name == "document" {
+			if p.name == "config" {
 				done = result
 				how.Match = "" // Match named the generation that this change replaced
 			}
@@ -116,7 +116,7 @@ func checkBackup(b admin.Backup, parts []backupPart) error {
 	case unknown != nil:
 		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Hint: "restore it with the version of lbd that made it",
 			Detail: "the backup has state that this lbd does not know: " + strings.Join(unknown, ", ")}
-	case b.Parts["document"] == nil:
+	case b.Parts["config"] == nil:
 		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Detail: "the backup has no shared configuration"}
 	}
 	return nil

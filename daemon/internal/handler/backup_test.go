@@ -17,10 +17,10 @@ func TestABackupOfAnotherFormatIsRefused(t *testing.T) {
 		backup admin.Backup
 		want   string // in the error; "": none
 	}{
-		{"this format", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"document": document, "overrides": []byte("{}")}}, ""},
-		{"a backup without overrides", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"document": document}}, ""},
-		{"a later format", admin.Backup{Version: 2, Parts: map[string]json.RawMessage{"document": document}}, "the backup has format 2, this lbd reads format 1"},
-		{"a part of a later lbd", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"document": document, "quotas": []byte("{}")}}, "quotas"},
+		{"this format", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"config": document, "overrides": []byte("{}")}}, ""},
+		{"a backup without overrides", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"config": document}}, ""},
+		{"a later format", admin.Backup{Version: 2, Parts: map[string]json.RawMessage{"config": document}}, "the backup has format 2, this lbd reads format 1"},
+		{"a part of a later lbd", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"config": document, "quotas": []byte("{}")}}, "quotas"},
 		{"no document", admin.Backup{Version: 1}, "has no shared configuration"},
 	} {
 		err := checkBackup(c.backup, parts)

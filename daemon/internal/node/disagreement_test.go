@@ -28,7 +28,7 @@ func TestADifferenceBetweenNodesIsAProblemWhenNoDeployMakesProgress(t *testing.T
 		{"2", time.Second, "problem"},
 		{"", 0, ""},
 	} {
-		peer := ConfigStatus{Owner: datadir.OwnedDocument, Parts: map[string]string{sourcePart: "document", "protect": step.protect}}
+		peer := ConfigStatus{Owner: datadir.OwnedDocument, Parts: map[string]string{sourcePart: "shared", "protect": step.protect}}
 		if err := statusTopic.Publish(n.o.Cluster.(weighted).peer, peer); err != nil {
 			t.Fatal(err)
 		}

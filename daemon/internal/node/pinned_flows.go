@@ -196,7 +196,7 @@ func (m PinnedFlows) problems() []api.Problem {
 
 func (m PinnedFlows) samples() []stats.Sample {
 	return []stats.Sample{
-		gauge("lbd_moved_connections", float64(m.Published), "state", "published"),
-		gauge("lbd_moved_connections", float64(m.Excess), "state", "excess"),
+		gauge("lbd_pinned_flows", float64(m.Published), "state", "pinned"),
+		gauge("lbd_pinned_flows", float64(m.Excess), "state", "excess"),
 	}
 }

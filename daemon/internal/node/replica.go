@@ -30,7 +30,7 @@ var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 type ConfigStatus struct {
 	Runs     Generation     `json:"runs,omitzero"`
 	Owner    datadir.Owner  `json:"owner"`
-	Document Generation     `json:"document,omitzero"` // zero if the file owns the objects
+	Document Generation     `json:"shared_generation,omitzero"` // zero if the file owns the objects
 	Revision state.Revision `json:"revision,omitzero"`
 	Objects  string         `json:"objects,omitempty"` // digest of the objects' text
 	Drift    *api.Drift     `json:"drift,omitempty"`

@@ -185,7 +185,7 @@ func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 	} else {
 		s.shared = files
 	}
-	s.owner, s.objects, s.revision, s.edited = datadir.OwnedDocument, d.Text, d.Revision, "document "+d.Generation.String()
+	s.owner, s.objects, s.revision, s.edited = datadir.OwnedDocument, d.Text, d.Revision, "shared configuration "+d.Generation.String()
 	return s
 }
 

@@ -20,7 +20,7 @@ const (
 )
 
 // documentName is what error messages call the saved shared configuration.
-const documentName = "the document"
+const documentName = "the shared configuration"
 
 // source is the text of a configuration. The settings always come from the configuration file. The objects (listeners,
 // routes, pools and services) come either from that file or from the shared configuration.

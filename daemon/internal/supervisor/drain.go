@@ -28,7 +28,7 @@ var (
 // drainFile is the content of the file that lists the drained positions.
 type drainFile struct {
 	Set    int               `json:"set"`
-	Places map[int]time.Time `json:"places"` // maps each drained position to when its drain began
+	Places map[int]time.Time `json:"positions"` // maps each drained position to when its drain began
 }
 
 // DrainWorker starts or ends the drain of a worker of the current set. It returns when the

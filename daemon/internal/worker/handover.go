@@ -52,7 +52,7 @@ type batch struct {
 
 // batchReply lists the indexes of a batch's rejected entries, and the reason for the first of them.
 type batchReply struct {
-	Rejected []int    `json:"refused,omitempty"`
+	Rejected []int    `json:"rejected,omitempty"`
 	Why      string   `json:"why,omitempty"`
 	Reads    []string `json:"reads,omitempty"` // the supported formats, in reply to an empty batch
 }
