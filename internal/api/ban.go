@@ -20,9 +20,11 @@ type Ban struct {
 	Network netip.Prefix `json:"network"`
 	Until   time.Time    `json:"until"`
 	Reason  string       `json:"reason,omitempty"`
-	By      string       `json:"by"`             // the user or the rule, and the node
-	Rule    string       `json:"rule,omitempty"` // of protect.ban; "": an operator added it
-	// Inactive is why this node does not enforce the ban: a dry run, a rule that it lacks, or an exempt network in it; "": it does.
+	By      string       `json:"by"` // the user or the rule, and the node
+	// Rule names the protect.ban rule that created the ban. It is empty if an operator added the ban.
+	Rule string `json:"rule,omitempty"`
+	// Inactive says why this node does not enforce the ban: it is a dry run, the node lacks the rule, or the network
+	// contains an exempt one. It is empty if the ban is enforced.
 	Inactive string `json:"inactive,omitempty"`
 }
 
@@ -38,9 +40,9 @@ type BanCommand struct {
 type BanResult struct {
 	Network netip.Prefix   `json:"network"`
 	Until   time.Time      `json:"until,omitzero"`   // zero after a removal
-	Except  []netip.Prefix `json:"except,omitempty"` // the networks of protect.allow in it
+	Except  []netip.Prefix `json:"except,omitempty"` // the protect.allow networks that lie inside Network
 	Notes   []string       `json:"notes,omitempty"`  // after a removal: what else blocks the network
-	Nodes   []NodeResult   `json:"nodes"`            // with the states BanDone and following
+	Nodes   []NodeResult   `json:"nodes"`            // each state is BanDone, BanFailed or BanUnreachable
 }
 
 // States of a node in a BanResult.

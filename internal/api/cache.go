@@ -14,7 +14,7 @@ type CachePurge struct {
 	Tag    string `json:"tag,omitempty"`    // responses with this tag
 	URL    string `json:"url,omitempty"`    // all responses of this URL
 	Prefix string `json:"prefix,omitempty"` // responses of URLs that begin with this text
-	Host   string `json:"host,omitempty"`   // responses of this host, with its port if that is no default
+	Host   string `json:"host,omitempty"`   // responses for this host; include the port unless it is the default
 	All    bool   `json:"all,omitempty"`
 	Soft   bool   `json:"soft,omitempty"`  // keep the responses as stale ones
 	Local  bool   `json:"local,omitempty"` // only on the node that gets the request
@@ -64,7 +64,7 @@ func isHTTP(url string) bool {
 	return ok && (strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https"))
 }
 
-// CacheQuery is a request whose way through the HTTP cache is explained.
+// CacheQuery describes a request for which the operator wants to know what the HTTP cache would do.
 type CacheQuery struct {
 	Listener string            `json:"listener"`
 	Scheme   string            `json:"scheme"`
@@ -77,14 +77,14 @@ type CacheQuery struct {
 
 // CacheExplanation is what a request gets from the HTTP cache, and why.
 type CacheExplanation struct {
-	// Result is hit, stale, refreshed, joined, miss or pass, as in the access log. "": the
-	// request does not reach a cache.
+	// Result is hit, stale, refreshed, joined, miss or pass, as in the access log. It is empty if the request does not
+	// reach a cache.
 	Result  string        `json:"result"`
 	Reason  string        `json:"reason,omitempty"` // as cache_reason in the access log
 	Verdict string        `json:"verdict"`
-	URL     string        `json:"url,omitempty"` // by which responses are stored and purged
+	URL     string        `json:"url,omitempty"` // the URL under which responses are stored and purged
 	Pool    string        `json:"pool,omitempty"`
-	Stored  []CacheObject `json:"stored"` // responses of the URL
+	Stored  []CacheObject `json:"stored"` // all responses stored for the URL
 }
 
 // CacheObject is a stored response.
@@ -95,10 +95,10 @@ type CacheObject struct {
 	Key      []string `json:"key,omitempty"`  // headers and cookies that the setting key adds
 
 	Status       int      `json:"status"`
-	Length       int64    `json:"length"` // of the body in bytes; -1: not known yet
+	Length       int64    `json:"length"` // body size in bytes, or -1 if not known yet
 	Complete     bool     `json:"complete"`
 	StoredBytes  int64    `json:"stored_bytes"`
-	StoredSlices int      `json:"stored_slices"` // of Slices
+	StoredSlices int      `json:"stored_slices"` // how many of the Slices are stored
 	Slices       int      `json:"slices"`
 	ETag         string   `json:"etag,omitempty"`
 	LastModified string   `json:"last_modified,omitempty"`
@@ -106,7 +106,7 @@ type CacheObject struct {
 
 	Fetched         time.Time `json:"fetched"`
 	Age             int64     `json:"age"`                    // seconds, as in the response header Age
-	TTL             int64     `json:"ttl"`                    // remaining lifetime in seconds; negative: the response is stale
+	TTL             int64     `json:"ttl"`                    // remaining lifetime in seconds; negative if the response is stale
 	StaleRevalidate int64     `json:"stale_while_revalidate"` // seconds after the lifetime
 	StaleError      int64     `json:"stale_if_error"`
 	Hits            int       `json:"hits"` // since it was stored; counted up to 3

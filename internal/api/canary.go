@@ -9,12 +9,12 @@ type Canary struct {
 	Pool    string      `json:"pool"`
 	Stable  string      `json:"stable"`
 	State   CanaryState `json:"state"`
-	Share   float64     `json:"share"`             // of the requests, 0 to 1
-	Since   time.Time   `json:"since"`             // start of the period of the results
-	Reason  string      `json:"reason,omitempty"`  // for State and Share
+	Share   float64     `json:"share"`             // fraction of the requests that the canary gets, 0 to 1
+	Since   time.Time   `json:"since"`             // when the counting of the results began
+	Reason  string      `json:"reason,omitempty"`  // explains State and Share
 	Failed  bool        `json:"failed,omitempty"`  // lbd rolled it back, and no operator has confirmed that
-	Waiting string      `json:"waiting,omitempty"` // the condition that the next step lacks
-	Decider string      `json:"decider,omitempty"` // the node that compares the pools; "": the comparison has ended
+	Waiting string      `json:"waiting,omitempty"` // what must happen before the next step
+	Decider string      `json:"decider,omitempty"` // the node that compares the pools; empty once the comparison has ended
 
 	// Results of both pools on all nodes.
 	Results       PoolResults `json:"results"`

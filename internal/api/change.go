@@ -8,25 +8,27 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// ChangeOptions are the conditions of a requested change of a node.
+// ChangeOptions control how a node carries out a requested change.
 type ChangeOptions struct {
 	By      string        // the requesting user, for the history and the log
-	Match   string        // reject the change unless this generation runs; "": any
+	Match   string        // if set, reject the change unless this generation is running
 	DryRun  bool          // report the effect without a change
 	Force   bool          // make the change although lbd knows that it makes requests fail
-	Confirm time.Duration // revert the change unless it is confirmed in this time; 0: keep it
-	Request string        // an edit of a cluster's document takes effect at most once per ID; "": no ID
+	Confirm time.Duration // if not 0, revert the change unless it is confirmed within this time
+	Request string        // optional ID; an edit of the shared configuration takes effect at most once per ID
 }
 
 // Draft is a new text for the shared configuration, with the files that it names.
 type Draft struct {
 	Text []byte `json:"text"`
-	Name string `json:"-"` // of the text in errors
-	// Files are by their names in Text. One that is missing keeps the content that the shared configuration has.
+	Name string `json:"-"` // what error messages call the text
+	// Files is keyed by the file names used in Text. A file that is omitted keeps its current content in the shared
+	// configuration.
 	Files map[string]File `json:"files,omitempty"`
 }
 
-// File is the content of a file that a configuration names. That of a directory is its listing, see package certfile.
+// File is the content of a file that a configuration names. For a directory, the content is its listing; see package
+// certfile.
 type File struct {
 	Content []byte `json:"content"`
 }
@@ -36,9 +38,9 @@ const MaxSharedBytes = 64 << 20
 
 // NamedFiles lists the files that a client sends with a Draft.
 type NamedFiles struct {
-	Names     []string `json:"names"`     // that of a directory ends with a slash
-	Directory string   `json:"directory"` // of the node's configuration file
-	// Differing has the files whose contents on the node's disk are not the shared ones.
+	Names     []string `json:"names"`     // directory names end with a slash
+	Directory string   `json:"directory"` // the directory that holds the node's configuration file
+	// Differing lists the files whose contents on the node's disk differ from the shared copies.
 	Differing []string `json:"differing,omitempty"`
 	// Shared is false while each node reads all files from its own disk.
 	Shared bool `json:"shared,omitempty"`
@@ -46,21 +48,22 @@ type NamedFiles struct {
 
 // ChangeResult is the result of an accepted change of the configuration.
 type ChangeResult struct {
-	Generation state.Generation `json:"generation"` // the running one
+	Generation state.Generation `json:"generation"` // the generation now running
 	Changed    bool             `json:"changed"`
 	DryRun     bool             `json:"dry_run,omitempty"`
 	Changes    []Difference     `json:"changes,omitempty"`
-	// Notes are those that `lbd validate` has for the new configuration.
+	// Notes are the remarks that `lbd validate` would print for the new configuration.
 	Notes []*config.Error `json:"notes,omitempty"`
-	// Fatal says why the change needs force. Only a diff or a forced change returns it; any other fails.
+	// Fatal says why the change must be forced. Only a diff or a forced change returns it, because an unforced change
+	// fails instead.
 	Fatal []string `json:"fatal,omitempty"`
 	// NotInForce says which files a reload has not applied, and why. The rest of the reload is in force.
 	NotInForce []string `json:"not_in_force,omitempty"`
-	// Upgrade has the keys for which a reload replaces the processes of lbd. It does so after this response; the same
-	// request with the same request_id then gets the result.
+	// Upgrade lists the changed keys that make a reload replace the lbd processes. The replacement happens after this
+	// response. To get its result, repeat the request with the same request_id.
 	Upgrade []string      `json:"upgrade,omitempty"`
 	Workers []BuildResult `json:"workers,omitempty"`
-	Trial   *Trial        `json:"trial,omitempty"` // nil: no confirmation is necessary
+	Trial   *Trial        `json:"trial,omitempty"` // nil unless the change must be confirmed
 	Nodes   []NodeResult  `json:"nodes,omitempty"` // results of the other nodes of the cluster
 }
 
@@ -68,7 +71,7 @@ type ChangeResult struct {
 type Difference struct {
 	Path   string `json:"path"` // pools.app.backends.127.0.0.1:9001.weight; routes.2.pool counts from 1
 	Text   string `json:"text"`
-	Breaks string `json:"breaks,omitempty"` // "": no effect on clients
+	Breaks string `json:"breaks,omitempty"` // the effect on clients; empty if there is none
 }
 
 // BuildResult is the result of one worker that built a configuration.
@@ -83,14 +86,14 @@ type BuildResult struct {
 // NodeResult is the result of a change on one node of the cluster.
 type NodeResult struct {
 	Node string `json:"node"`
-	// State of an edit of the document is "applied", "accepted" (by a dry run), "rejected", "pending" (no result in time),
-	// "independent" (its file owns its objects) or "unreachable". A purge of the cache has
-	// the states PurgeDone and following.
+	// State is the outcome on that node. For an edit of the shared configuration it is "applied", "accepted" (in a dry
+	// run), "rejected", "pending" (no result in time), "independent" (the node takes its objects from its own file) or
+	// "unreachable". For a cache purge it is one of the Purge constants, such as PurgeDone.
 	State  string `json:"state"`
 	Detail string `json:"detail,omitempty"`
 }
 
-// States of an edit of the document on a node.
+// The values of NodeResult.State for an edit of the shared configuration.
 const (
 	EditApplied     = "applied"
 	EditAccepted    = "accepted" // in a dry run
@@ -118,7 +121,7 @@ type Trial struct {
 	By    string           `json:"by"`
 }
 
-// Drift is a document of the cluster that a node cannot build.
+// Drift describes a revision of the shared configuration that a node cannot build.
 type Drift struct {
 	Document state.Generation `json:"shared_generation"`
 	Text     string           `json:"text"` // the error, with its line
@@ -130,13 +133,13 @@ type HistoryEntry struct {
 	Time       time.Time        `json:"time"`
 	By         string           `json:"by"`     // such as "uid 0 (pid 4711)"
 	Action     string           `json:"action"` // such as "apply" or "rollback to 41@edge-1"
-	Owner      string           `json:"owner"`  // of the objects: file | shared
+	Owner      string           `json:"owner"`  // where the objects are defined: file | shared
 	Current    bool             `json:"current"`
 	Bytes      int              `json:"bytes"`
 	Error      string           `json:"error,omitempty"` // why the entry cannot be read
 }
 
-// BackendEdit is a change of one backend in the document.
+// BackendEdit is a change to one backend in the shared configuration.
 type BackendEdit struct {
 	Action string       `json:"action"` // add | set | remove
 	ID     lb.BackendID `json:"id"`
@@ -152,7 +155,7 @@ type BackendOverride struct {
 	Disable     *bool        `json:"disable,omitempty"`
 	Weight      *int         `json:"weight,omitempty"`
 	ClearWeight bool         `json:"clear_weight,omitempty"` // use the configured weight again
-	Node        string       `json:"node,omitempty"`         // limits the change to this node; "": all nodes
+	Node        string       `json:"node,omitempty"`         // if set, limits the change to this node
 }
 
 // MaxWeight is the highest weight of a backend.
@@ -163,7 +166,7 @@ type DrainProgress struct {
 	Node   string `json:"node"`
 	State  string `json:"state"`  // none | pending | busy | empty | unreachable
 	Active int    `json:"active"` // requests and tunnels in progress
-	// Uncounted is set while an L4 service without NAT still forwards the open connections, which Active lacks.
+	// Uncounted is set while an L4 service without NAT still forwards open connections. Active does not include them.
 	Uncounted bool `json:"uncounted,omitempty"`
 }
 

@@ -4,7 +4,7 @@ package api
 type ProfileRequest struct {
 	Worker  string `json:"worker,omitempty"`  // such as 1.0; default: the first one that serves
 	Kind    string `json:"kind"`              // cpu | heap | allocs | goroutine | block | mutex
-	Seconds int    `json:"seconds,omitempty"` // for which cpu, block and mutex are recorded, at most 300; default 10
+	Seconds int    `json:"seconds,omitempty"` // recording time for cpu, block and mutex; at most 300, default 10
 }
 
 // ProfileKinds are the values of ProfileRequest.Kind.

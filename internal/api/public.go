@@ -2,9 +2,9 @@ package api
 
 import "errors"
 
-// Public is the text of err for logs, events and read-only surfaces. An error in
-// its chain that has a method Public() string, such as Errors, decides the text,
-// because the text of the errors around it repeats what it hides.
+// Public returns the text of err that may appear in logs, events and read-only interfaces. If an error in the chain has
+// a method Public() string, only that method's result is used. The wrapping errors are left out, because their text
+// repeats the details that the method hides.
 func Public(err error) string {
 	var p interface{ Public() string }
 	if errors.As(err, &p) {

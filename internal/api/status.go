@@ -15,15 +15,17 @@ type Problem struct {
 	Text    string `json:"text"`
 	Do      string `json:"do,omitempty"` // the next step for an operator
 
-	Kind  string   `json:"kind,omitempty"`  // identifies a problem whose text has numbers that differ between nodes
-	Nodes []string `json:"nodes,omitempty"` // in the status of a cluster: the nodes that have it; nil: only the one that responds
+	Kind string `json:"kind,omitempty"` // identifies a problem whose text has numbers that differ between nodes
+	// Nodes lists, in a cluster status, the nodes that have the problem. It is nil if only the responding node has it.
+	Nodes []string `json:"nodes,omitempty"`
 
-	// One fault is one problem. A problem is listed in Related of another one if PartOf names that one's subject.
+	// PartOf lists the subjects of problems that may be the cause of this one. If such a problem exists, this one is
+	// listed in its Related field, so that one fault is reported only once.
 	PartOf  []string `json:"part_of,omitempty"`
 	Related []string `json:"related,omitempty"` // further symptoms of the same fault, a sentence each
 }
 
-// KindReverted is the kind of the Problem of a supervisor that continues because its successor failed.
+// KindReverted is the Problem.Kind that a supervisor reports when it keeps running because its successor failed.
 const KindReverted = "reverted"
 
 // Worker describes one worker process.
@@ -35,20 +37,21 @@ type Worker struct {
 	PID         int       `json:"pid"`
 	State       string    `json:"state"`       // starting | ready | stuck | draining | lingering | drained | down
 	Slots       []int     `json:"slots"`       // slots that it accepts on now
-	Connections int       `json:"connections"` // of clients, at the last poll
+	Connections int       `json:"connections"` // client connections at the last poll
 	Generation  uint64    `json:"generation"`
 	Version     string    `json:"version,omitempty"`
 	Since       time.Time `json:"since,omitzero"`    // start of the process, or its adoption
-	Restarts    int       `json:"restarts"`          // of this position
+	Restarts    int       `json:"restarts"`          // how often the worker at this position was restarted
 	Adopted     bool      `json:"adopted,omitempty"` // an earlier supervisor started it
 	Detail      string    `json:"detail,omitempty"`
 	// Lagging is set if its event loops have mostly been more than 100 ms late in the last seconds.
 	Lagging bool `json:"lagging,omitempty"`
-	// QUICSockets has the numbers of its UDP sockets in connection IDs, by listener and thread.
+	// QUICSockets lists, by listener and thread, the numbers that identify the worker's UDP sockets in QUIC connection
+	// IDs.
 	QUICSockets map[string][]uint16 `json:"-"`
 }
 
-// Refusal is the way in which a check has failed although its server may be alive. It is zero for all other results.
+// Refusal classifies a failed health check whose server may still be alive. It is zero for all other results.
 type Refusal uint8
 
 // The refusals.
@@ -65,14 +68,15 @@ const (
 type HealthReport struct {
 	ID     lb.BackendID
 	Health lb.Health
-	Since  time.Time // of the last change; zero while unknown
+	Since  time.Time // when Health last changed; zero while it is unknown
 	Reason string    // the result that caused the change
 	Streak int       // equal results in a row, the last one included
 	Checks uint64    // since the backend was configured
 	Fails  uint64
 	Last   []CheckResult // at most 8, newest first
 
-	UpSince time.Time // when it had become up, if the last change ended that state; else zero
+	// UpSince is when the backend had become up, if the last change took it out of that state. Otherwise it is zero.
+	UpSince time.Time
 
 	ByPeers            bool // other nodes check the backend, and this node uses their results
 	Disputed           bool // this node finds the backend down or busy, and all other results find it up
@@ -87,7 +91,7 @@ func (r HealthReport) Fix() string {
 	return r.Last[0].Fix
 }
 
-// Detail returns the detail of the last result; "" without one.
+// Detail returns the detail of the last check result, or "" if there is none.
 func (r HealthReport) Detail() string {
 	if r.ByPeers { // an earlier probe of this node may contradict the health
 		return r.Reason
@@ -116,11 +120,11 @@ type SourceStatus struct {
 	Name     string // such as "dns app.internal:80"
 	Backends int    // in the last good result
 	Skipped  int    // unusable entries in that result
-	Reasons  string // for the first few of them
+	Reasons  string // why the first few of them were skipped
 	Answered time.Time
-	Failing  time.Time // start of the failure; zero: the last lookup succeeded
-	Err      error     // of the last lookup
-	Missing  bool      // a DNS server has ever responded that the name has no address
+	Failing  time.Time // when lookups began to fail; zero if the last one succeeded
+	Err      error     // the error from the last lookup
+	Missing  bool      // a DNS server has responded at least once that the name has no address
 	Gone     bool      // it has done so for 30 s, or since the start
 	Lookups  uint64
 	Failures uint64
@@ -133,7 +137,7 @@ type Peer struct {
 	Ready  bool      // the node reports that it can serve
 	Listed bool      // it is in the current epoch
 	View   uint16    // digest of its epoch list; equal views give equal rows
-	Since  time.Time // of State
+	Since  time.Time // when State last changed
 	Self   bool      // it is this node
 
 	Supervised bool `json:"-"` // its last heartbeat shows that its supervisor runs
@@ -156,7 +160,7 @@ func (s PeerState) Serves() bool { return s == PeerAlive || s == PeerUnresponsiv
 // Unreachable reports whether a peer in this state belongs to the cluster, but receives no commands.
 func (s PeerState) Unreachable() bool { return s == PeerDead || s == PeerUnresponsive }
 
-// GossipRecord is what a member publishes about itself in one part.
+// GossipRecord is what a member publishes about itself on one topic.
 type GossipRecord struct {
 	Member   string
 	Part     string
@@ -168,7 +172,7 @@ type GossipRecord struct {
 // Certificate is a certificate that a node presents to the clients of a listener or to the
 // backends of a pool.
 type Certificate struct {
-	Listener  string    `json:"listener,omitempty"` // "": it is for the backends of Pool
+	Listener  string    `json:"listener,omitempty"` // empty if the certificate is presented to the backends of Pool
 	Pool      string    `json:"pool,omitempty"`
 	Default   bool      `json:"default,omitempty"` // for clients that request no name, or an unknown one
 	Subject   string    `json:"subject"`
@@ -179,8 +183,8 @@ type Certificate struct {
 	NotBefore time.Time `json:"not_before"`
 	NotAfter  time.Time `json:"not_after"`
 	File      string    `json:"file"`
-	Renewal   *Renewal  `json:"renewal,omitempty"` // nil: the certificate comes from a file
-	Nodes     []string  `json:"nodes,omitempty"`   // in the list of a cluster: the nodes that have it; nil: all
+	Renewal   *Renewal  `json:"renewal,omitempty"` // nil if the certificate comes from a file
+	Nodes     []string  `json:"nodes,omitempty"`   // in a cluster's list, the nodes that have the certificate; nil means all
 }
 
 // IsPlaceholder reports whether the certificate is self-signed, and stands in for one that the CA has not issued yet.
@@ -189,30 +193,30 @@ func (c Certificate) IsPlaceholder() bool { return c.Renewal != nil && !c.Renewa
 // Renewal is the state of a certificate that lbd obtains from a CA.
 type Renewal struct {
 	CA       string    `json:"ca"`              // URL of its ACME directory
-	Node     string    `json:"node"`            // that orders the certificate
-	Issued   bool      `json:"issued"`          // false: clients get a self-signed certificate
+	Node     string    `json:"node"`            // the node that orders the certificate
+	Issued   bool      `json:"issued"`          // while false, clients get a self-signed certificate
 	Next     time.Time `json:"next,omitzero"`   // time of the next order
-	Reason   string    `json:"reason"`          // for this time
-	Failures int       `json:"failures"`        // in a row
-	Error    string    `json:"error,omitempty"` // of the last order
+	Reason   string    `json:"reason"`          // why Next was chosen
+	Failures int       `json:"failures"`        // consecutive failed orders
+	Error    string    `json:"error,omitempty"` // why the last order failed
 	Do       string    `json:"do,omitempty"`    // the next step for an operator
 }
 
 // BGPPeer is the state of the session with a router.
 type BGPPeer struct {
-	Address   netip.Addr   `json:"address"`             // zero: no router has responded at Interface
-	Interface string       `json:"interface,omitempty"` // of an unnumbered session
+	Address   netip.Addr   `json:"address"`             // zero until a router has responded on Interface
+	Interface string       `json:"interface,omitempty"` // set for an unnumbered session
 	AS        uint32       `json:"as"`
 	State     string       `json:"state"`           // connecting | open sent | open confirm | established
-	Since     time.Time    `json:"since"`           // of the state
-	VIPs      []netip.Addr `json:"vips"`            // to which the router has a route from this node
+	Since     time.Time    `json:"since"`           // when State last changed
+	VIPs      []netip.Addr `json:"vips"`            // the VIPs for which this node has given the router a route
 	Sessions  uint64       `json:"sessions"`        // established since the start of lbd
-	BFD       string       `json:"bfd,omitempty"`   // down | init | up; "": not configured
+	BFD       string       `json:"bfd,omitempty"`   // down | init | up; empty if BFD is not configured
 	Error     string       `json:"error,omitempty"` // the last error
 	Do        string       `json:"do,omitempty"`    // its fix
 	Failed    time.Time    `json:"failed,omitzero"` // time of the error
 
-	Problems []Problem `json:"-"` // of the current state
+	Problems []Problem `json:"-"` // what is currently wrong with the session
 }
 
 // Name identifies the router as the configuration does.

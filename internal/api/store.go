@@ -16,10 +16,11 @@ type StoreStatus struct {
 	Members     []StoreMember `json:"members,omitempty"`
 	Error       string        `json:"error,omitempty"`   // why the last probe failed
 	Local       string        `json:"local,omitempty"`   // why this node cannot run a member
-	Missing     int           `json:"missing,omitempty"` // voters that live nodes should have added a minute ago
+	Missing     int           `json:"missing,omitempty"` // number of voters that live nodes should have added at least a minute ago
 	Ports       string        `json:"-"`                 // the TCP ports of this node's member, such as "7948 and 7949"
 	Probed      time.Time     `json:"-"`                 // the start of the last probe
-	// Lost is set if the lack of a quorum outlasts an election or a start, so that an edit need not wait.
+	// Lost is set if the quorum has been missing for longer than an election or a start takes. An edit then need not
+	// wait for it.
 	Lost bool `json:"-"`
 }
 

@@ -48,7 +48,7 @@ type Options struct {
 	DataDir datadir.Dir
 	Log     *slog.Logger
 	Now     func() time.Time
-	Changed func() // after a change of State or Problems; it must not block
+	Changed func() // called after State or Problems changes; must not block
 }
 
 // Controller connects the bans with the disk and the cluster.
@@ -66,13 +66,13 @@ type Controller struct {
 
 	mu     sync.Mutex // guards the fields below, and is locked while current is replaced; never during I/O
 	table  table
-	recent map[key]time.Time // when this process changed an entry
+	recent map[key]time.Time // when this process last changed each entry
 	rules  rules
 }
 
 // State is the immutable state of a Controller.
 type State struct {
-	Bans []api.Ban // by network
+	Bans []api.Ban // sorted by network
 
 	entries []entry
 	next    int64 // when the next ban or entry expires
@@ -98,13 +98,16 @@ func (c *Controller) State() *State { return c.current.Load() }
 // A Change is the result of a command, for Accept on another node.
 type Change []byte
 
-// Add bans a network, or replaces the end and the reason of its ban. A full disk does not prevent that; see Problems.
+// Add bans a network. If it is already banned, Add replaces the expiry and the reason. This works even if the disk is
+// full; Problems then reports the failed save.
 func (c *Controller) Add(network netip.Prefix, until time.Time, reason, by string) (Change, error) {
 	e := entry{key: key{network, manual}, Until: until.UnixMilli(), Reason: reason, By: strings.ToValidUTF8(by[:min(len(by), maxBy)], "")}
 	return c.command(func(int64) ([]entry, error) {
 		most := c.shares[manual]
 		if network.IsSingleIP() {
-			most -= most / 5 // if a client rotates its address and fail2ban follows it, the operator can still ban its network
+			// Keep a fifth of the room for whole networks. If a client rotates its address and fail2ban bans each one,
+			// the operator can still ban its network.
+			most -= most / 5
 		}
 		if _, replaces := c.table[e.key]; !replaces && c.table.count(manual) >= most {
 			return nil, fmt.Errorf("no room for %s beside %d others: %w", network, most, ErrFull)
@@ -113,7 +116,7 @@ func (c *Controller) Add(network netip.Prefix, until time.Time, reason, by strin
 	})
 }
 
-// Remove ends the bans of exactly this network, also those of rules.
+// Remove lifts the bans on exactly this network, including bans created by rules.
 func (c *Controller) Remove(network netip.Prefix) (Change, error) {
 	return c.command(func(now int64) (removals []entry, err error) {
 		for k := range kinds {
@@ -137,7 +140,7 @@ func (c *Controller) command(decide func(now int64) ([]entry, error)) (Change, e
 	return json.Marshal(entries)
 }
 
-// create adds the entries that decide returns, which runs under the lock.
+// create calls decide with the lock held, and adds the entries that it returns.
 func (c *Controller) create(decide func(now int64) ([]entry, error)) ([]entry, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -232,7 +235,7 @@ func (c *Controller) Run(ctx context.Context) {
 		c.exchange()
 		anyStopped := c.resumeRules()
 		if anyStopped || len(c.State().entries) > 0 {
-			again = pace.After(time.Second) // for the ends of bans, of stops and of recentTime
+			again = pace.After(time.Second) // to notice when bans, rule stops and recentTime expire
 		}
 		select {
 		case <-ctx.Done():
@@ -243,7 +246,8 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// runSave saves the entries of rules and of gossip. Commands save their own.
+// runSave periodically saves the entries that come from rules and gossip. Operator commands save their entries
+// themselves.
 func (c *Controller) runSave(ctx context.Context) {
 	defer c.save()
 	for {
@@ -256,7 +260,7 @@ func (c *Controller) runSave(ctx context.Context) {
 	}
 }
 
-// save writes the current state if the file has another one.
+// save writes the current state to disk, unless it is already saved.
 func (c *Controller) save() {
 	c.saving.Lock()
 	defer c.saving.Unlock()

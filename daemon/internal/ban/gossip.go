@@ -10,9 +10,10 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// A table may have a megabyte, so a ban must not make every node send its own. Each node publishes only its recent
-// commands. The keepers, which are the two live nodes with the lowest names, publish the table for nodes that missed those.
-// Another node publishes it while it has entries that are in neither place, as after a partition.
+// A table can reach a megabyte, so a new ban must not make every node send its whole table. Each node publishes only
+// its recent commands. The two live nodes with the lowest names, called keepers, also publish the whole table for nodes
+// that missed those commands. Any other node publishes its table only while it holds entries that neither source
+// offers, for example after a partition.
 var (
 	recentTopic = gossip.Topic[[]entry]{Spec: gossip.RecentBans}
 	tableTopic  = gossip.Topic[[]entry]{Spec: gossip.Bans}
@@ -20,19 +21,21 @@ var (
 
 const (
 	keepers    = 2
-	tableEvery = 10 * time.Second // at most, for the file and for the topic
+	tableEvery = 10 * time.Second // minimum interval for saving and for publishing the table
 	recentTime = 3 * tableEvery
-	patience   = 5 * time.Second // of other nodes with the keepers, because topics arrive in any order
+	// patience is how long a node waits for the keepers to publish an entry before it publishes its own table. Topics
+	// arrive in any order.
+	patience = 5 * time.Second
 )
 
 // exchangeState is what a node has read and published.
 type exchangeState struct {
 	recentCache, tableCache gossip.Cache[[]entry]
 
-	sources     []string  // the live members whose values lackedSince is based on
-	compared    *State    // and the table
-	lackedSince time.Time // since when these values lack an entry; zero: they do not
-	published   *State    // nil: none
+	sources     []string  // the live members whose records compare last examined
+	compared    *State    // the local state that it compared them with
+	lackedSince time.Time // since when those records have lacked a local entry; zero if they lack none
+	published   *State    // nil while this node publishes no table
 	publishedAt time.Time
 
 	publishedRecent []entry
@@ -99,7 +102,7 @@ func (c *Controller) keepers() []string {
 	return names[:min(len(names), keepers)]
 }
 
-// compare updates lackedSince.
+// compare checks whether the records of live nodes cover every entry in s, and updates lackedSince.
 func (c *Controller) compare(s *State, values []gossip.Message[[]entry]) {
 	values = slices.DeleteFunc(values, func(m gossip.Message[[]entry]) bool { return !m.Alive })
 	var sources []string

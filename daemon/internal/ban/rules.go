@@ -17,14 +17,15 @@ import (
 // that hits a large share of the active clients lifts its recent bans, and stops.
 const (
 	stopTime = sampleMinutes * time.Minute
-	// minCrowd is the least number of clients that stop a rule. At night, one scanner may be all active clients.
+	// minCrowd is how many clients must exceed a rule before the rule can stop. At night, a single scanner may be the
+	// only active client.
 	minCrowd = 5
-	// recentMinutes is a second, shorter period in which the share counts. Where visitors come and go, a new fault
-	// would need minutes to outweigh all those of sampleMinutes.
+	// recentMinutes is a second, shorter window over which the share is measured. On a site where visitors come and go,
+	// the clients hit by a new fault would need minutes to outweigh all the clients seen in sampleMinutes.
 	recentMinutes = 2
 )
 
-// rules has the state of this file. Controller.mu guards it.
+// rules holds the ban rules and the sample of active clients. Controller.mu guards it.
 type rules struct {
 	settings *config.ProtectSettings
 	byName   map[string]*rule
@@ -34,8 +35,8 @@ type rules struct {
 type rule struct {
 	*config.BanRule
 	reason       string                 // the result of Reason
-	offenders    map[netip.Prefix]int64 // when clients of the sample exceeded the rule, since it last stopped
-	stoppedUntil int64                  // Unix milliseconds; 0: the rule is in force
+	offenders    map[netip.Prefix]int64 // when each sampled client exceeded the rule; cleared when the rule stops
+	stoppedUntil int64                  // Unix milliseconds, or 0 while the rule is in force
 	percent      int                    // the share of the clients that stopped it
 }
 
@@ -46,7 +47,7 @@ func (r *rule) kind() kind {
 	return automatic
 }
 
-// disowns reports whether an entry comes from a rule that this node does not have in that form.
+// disowns reports whether an entry comes from a rule that this node lacks or has configured differently.
 func (rs *rules) disowns(e entry) bool {
 	if e.Kind == manual {
 		return false
@@ -55,8 +56,8 @@ func (rs *rules) disowns(e entry) bool {
 	return r == nil || e.Kind != r.kind() || e.Reason != r.reason || e.Network != rs.settings.ClientNetwork(e.Network.Addr())
 }
 
-// SetRules applies a configuration. A ban ends with its rule: the node removes such bans that it has created itself.
-// It only ignores those of other nodes, which may have a newer configuration.
+// SetRules applies a configuration. When a rule is removed or changed, its bans end. The node removes the bans that it
+// created itself, but only ignores bans from other nodes, because those nodes may have a newer configuration.
 func (c *Controller) SetRules(settings *config.ProtectSettings) {
 	_, _ = c.create(func(now int64) ([]entry, error) {
 		byName := map[string]*rule{}
@@ -84,8 +85,9 @@ func (c *Controller) removals(now int64, selects func(entry) bool) (all []entry)
 	return all
 }
 
-// Judge applies the rules to the report of a worker, and returns the new bans. In a full table they displace the automatic
-// bans that end first. A worker is not trusted, so it selects neither the size of a network nor the time.
+// Judge applies the rules to a worker's report, and returns the new bans. If the table is full, they evict the
+// automatic bans that expire first. Workers are not trusted, so the report determines neither the size of the banned
+// network nor the duration.
 func (c *Controller) Judge(report stats.BanReport, isExempt func(netip.Prefix) bool) (added []api.Ban) {
 	entries, _ := c.create(func(now int64) (entries []entry, _ error) {
 		if len(c.rules.byName) == 0 {
@@ -126,7 +128,7 @@ func (c *Controller) Judge(report stats.BanReport, isExempt func(netip.Prefix) b
 	return added
 }
 
-// remember adds offenders to those of the rule, and forgets the ones that are old or in no sample.
+// remember records new offenders against the rule, and forgets offenders that are old or in no sample.
 func (r *rule) remember(offenders []netip.Prefix, samples [][]netip.Prefix, now int64) {
 	kept := map[netip.Prefix]int64{}
 	for _, clients := range samples {
@@ -141,7 +143,8 @@ func (r *rule) remember(offenders []netip.Prefix, samples [][]netip.Prefix, now 
 	r.offenders = kept
 }
 
-// shareHit returns the largest share of a sample that has exceeded a rule, here or on another node.
+// shareHit returns the fraction of sampled clients that have exceeded a rule, here or on another node. It uses the
+// sample with the largest fraction.
 func (c *Controller) shareHit(r *rule, samples [][]netip.Prefix, now int64) (share float64) {
 	for _, clients := range samples {
 		hit := 0

@@ -10,14 +10,15 @@ import (
 // sampleMinutes is how long a client counts as active.
 const sampleMinutes = 10
 
-// A sample has up to stats.SampleSize random clients of each recent minute. On a small site these are nearly all clients.
+// A sample holds up to stats.SampleSize random clients for each recent minute. On a small site these are nearly all
+// clients.
 type sample map[int64]*buckets // by the minute since 1970
 
 type buckets [stats.SampleSize]sampledClient
 
 type sampledClient struct {
 	network netip.Prefix
-	rank    uint32 // 0: the bucket is empty
+	rank    uint32 // 0 if the bucket is empty
 }
 
 func (s sample) add(minute int64, c stats.SampledClient, network netip.Prefix) {

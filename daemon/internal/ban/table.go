@@ -10,7 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// A kind has its own share of the table, so that a botnet displaces no ban of an operator.
+// A kind says what created an entry. Each kind has its own share of the table, so that automatic bans of a botnet
+// cannot evict an operator's bans.
 type kind uint8
 
 const (
@@ -33,10 +34,12 @@ type key struct {
 // An entry is the last command for a network. Times are Unix milliseconds.
 type entry struct {
 	key
-	// Kept is when all nodes delete the entry, and also its version: the greater one wins. A command sets it to the end of its
-	// ban, or just above that of the entry that it replaces. So an entry outlives all that it has replaced, and none returns.
+	// Kept is when all nodes delete the entry. It also serves as the version: the greater value wins. A command sets it
+	// to the ban's expiry, or to just above the Kept of the entry that it replaces, whichever is later. An entry
+	// therefore outlives every entry that it replaced, and a replaced entry cannot come back. For example, the removal
+	// of a ban that runs until 12:00 is kept until just after 12:00.
 	Kept   int64  `json:"v"`
-	Until  int64  `json:"u,omitempty"` // end of the ban; 0: it was removed
+	Until  int64  `json:"u,omitempty"` // when the ban expires, or 0 if it was removed
 	Reason string `json:"r,omitempty"`
 	By     string `json:"b,omitempty"` // the user or the rule
 	Node   string `json:"o,omitempty"`
@@ -69,16 +72,17 @@ func (e entry) public() api.Ban {
 	return b
 }
 
-// A table has the greatest entry of each key. Its content does not depend on the order of merge and trim.
+// A table holds the winning entry (see compare) for each key. Its content does not depend on the order of merge and
+// trim calls.
 type table map[key]entry
 
-// successor returns the entry of a command, which replaces the one in the table.
+// successor returns e with a version high enough to replace the table's current entry.
 func (t table) successor(e entry) entry {
 	e.Kept = max(e.Until, t[e.key].Kept+1)
 	return e
 }
 
-// merge adds the valid entries that are new at a time, and reports whether there were any.
+// merge adds the entries that are valid, unexpired and newer than the table's, and reports whether there were any.
 func (t table) merge(entries []entry, now int64) (changed bool) {
 	for _, e := range entries {
 		if e.Kept > now && e.isValid() && !t.has(e) {
@@ -91,8 +95,8 @@ func (t table) merge(entries []entry, now int64) (changed bool) {
 // has reports whether the table has an entry, or one that replaces it.
 func (t table) has(e entry) bool { return compare(t[e.key], e) >= 0 }
 
-// trim deletes the expired entries, and the first to expire of a kind above its share. These would also be
-// the next to leave the table, so a deleted entry never fits again.
+// trim deletes expired entries. If a kind exceeds its share, trim also deletes its entries that expire first. Those
+// would have been the next to leave the table anyway, so room never opens up for a deleted entry to return.
 func (t table) trim(most shares, now int64) {
 	maps.DeleteFunc(t, func(_ key, e entry) bool { return e.Kept <= now })
 	for k := range kinds {

@@ -30,15 +30,15 @@ var (
 	ErrEnded   = errors.New("the comparison has ended")
 )
 
-// maxRemoved bounds the canaries of earlier configurations in a Set.
+// maxRemoved limits how many canaries from earlier configurations a Set remembers.
 const maxRemoved = 64
 
 // Set has the canaries of a node. The zero value is empty, and its JSON form preserves it through a
 // restart. Call Configure first. It is not safe for concurrent use.
 type Set struct {
 	Current []*progress `json:"current"` // in the order of the routes
-	// Removed lets a canary that is configured again begin a later run than that of a node which
-	// missed both changes. The newest is last.
+	// Removed remembers canaries that left the configuration, newest last. If one is configured again, it starts with a
+	// higher run number, and so wins over the state of a node that missed both changes.
 	Removed []removed `json:"removed,omitempty"`
 
 	events  []lb.Event
@@ -50,10 +50,10 @@ type progress struct {
 	ID       string                `json:"id"`
 	Decision Decision              `json:"decision"`
 	Since    time.Time             `json:"since"`          // when this node adopted the decision
-	Base     *stats.CanaryOutcomes `json:"base,omitempty"` // the counters of the workers then; nil: not read yet
+	Base     *stats.CanaryOutcomes `json:"base,omitempty"` // the workers' counters at that time; nil until they are read
 
 	config           *config.Promote
-	own, total       stats.CanaryOutcomes // of the period: on this node, and on all
+	own, total       stats.CanaryOutcomes // outcomes in the current period, on this node and on all nodes
 	decider, waiting string
 }
 
@@ -69,7 +69,7 @@ type Counts struct {
 	Outcomes stats.CanaryOutcomes `json:"outcomes"`
 }
 
-// Peer has the counts that another node published, by config.Promote.ID.
+// Peer holds the counts that another node published, keyed by config.Promote.ID.
 type Peer struct {
 	Name   string
 	Alive  bool
@@ -124,9 +124,11 @@ func (c *progress) collect(o Observed) (lacking string) {
 	return lacking
 }
 
-// judge returns the next decision, or the current one with the condition that a step lacks.
-// onlyStable: since the last call, requests succeeded in the stable pool alone. Without this evidence,
-// the network of this node may be the cause of failed health checks.
+// judge returns the next decision. If no step is possible yet, it returns the current decision and what it is waiting
+// for.
+//
+// onlyStable means that, since the last call, requests succeeded only in the stable pool. Without this evidence, failed
+// health checks might be caused by this node's own network.
 func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Decision, waiting string) {
 	p, d := c.config, c.Decision
 	canary, stable := results(&c.total.Canary), results(&c.total.Stable)
@@ -152,14 +154,14 @@ func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Deci
 		return d, "the counts of node " + lacking
 	case excess != "":
 		return d, "a clear result: " + excess
-	case 2*canary.Errors >= canary.Requests: // as in the stable pool, so a common cause hides the difference
+	case 2*canary.Errors >= canary.Requests: // the stable pool fails too, so a common cause hides any difference
 		return d, "more successful than failed requests"
 	}
 	return d.passed(p, fmt.Sprintf("%s%d of %d requests failed and the p95 latency was %s; in %s, %d of %d and %s",
 		at, canary.Errors, canary.Requests, canary.P95, p.Stable, stable.Errors, stable.Requests, stable.P95)), ""
 }
 
-// adopt begins the period of a decision, if it wins over the current one.
+// adopt switches to decision d and starts a new counting period, if d wins over the current decision.
 func (s *Set) adopt(c *progress, d Decision, now time.Time) {
 	old := c.Decision
 	if d = old.merge(d); d.equal(old) {
@@ -210,8 +212,8 @@ func (s *Set) Configure(all []*config.Promote, now time.Time) {
 	s.Removed = s.Removed[max(0, len(s.Removed)-maxRemoved):]
 }
 
-// Retain notes which of the removed canaries other nodes still have. Configure continues those, because a
-// restart would apply to all nodes.
+// Retain marks the removed canaries that other nodes still have. If such a canary is configured again, Configure
+// resumes it, because restarting it would affect all nodes.
 func (s *Set) Retain(peers map[string]map[string]Decision) {
 	for i := range s.Removed {
 		r, retained := &s.Removed[i], false
@@ -244,8 +246,8 @@ func (s *Set) Command(o api.CanaryCommand, by string, now time.Time) (map[string
 	return nil, fmt.Errorf("%w %q", ErrUnknown, o.Pool)
 }
 
-// Count updates the counts of this node from lb.Stats.Canaries. The first call in a period starts
-// them at zero, and so does a call with lower counters than then, such as after a reboot.
+// Count updates this node's counts from lb.Stats.Canaries. The first call in a period records the counters as a
+// baseline, so the counts start at zero. The baseline is reset if the counters fall below it, as after a reboot.
 func (s *Set) Count(counters map[string]stats.CanaryOutcomes) {
 	for _, c := range s.Current {
 		if !c.Decision.isOpen() {
@@ -281,7 +283,7 @@ func (s *Set) TakeChanges() (events []lb.Event, changed bool) {
 type Snapshot struct {
 	Shares    map[string]float64 // for lb.State
 	Decisions map[string]Decision
-	Counts    map[string]Counts // of the canaries that are still compared
+	Counts    map[string]Counts // only for canaries that are still being compared
 	Status    []api.Canary      // in the order of the routes
 }
 

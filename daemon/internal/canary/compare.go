@@ -18,14 +18,14 @@ const (
 	minErrors = 5
 	// minSlower is the smallest difference of latencies that counts. Another rack can cause less.
 	minSlower = time.Millisecond
-	// minTail is the number of requests above a quantile that is necessary before the end of a
-	// step, because the first requests to a new process are slow.
+	// minTail is how many requests must lie above a quantile before it is trusted in the middle of a step. The first
+	// requests to a new process are slow.
 	minTail = 50
 )
 
-// compare returns a description of a limit that the canary exceeds, or "". certain: chance does not
-// explain the result. During a step, this requires that the confidence intervals of the pools are
-// further apart than the limit. Once the step is due, they only must not overlap.
+// compare describes a limit that the canary exceeds, or returns "". certain reports that chance cannot explain the
+// result. During a step, this requires the pools' confidence intervals to be further apart than the limit. Once the
+// step is due, it is enough that they do not overlap.
 func compare(p *config.Promote, o *stats.CanaryOutcomes, due bool) (excess string, certain bool) {
 	excess, certain = compareErrors(p, o, due)
 	for _, q := range []float64{0.5, 0.95} {
@@ -76,8 +76,7 @@ func wilson(share float64, requests uint64, z float64) float64 {
 	return (share + z*z/(2*n) + z*math.Sqrt(share*(1-share)/n+z*z/(4*n*n))) / (1 + z*z/n)
 }
 
-// quantile returns the latency below which the share q < 1 of the successful requests is; 0: there are
-// none.
+// quantile returns the q-quantile (q < 1) of the latency of successful requests, or 0 if there are none.
 func quantile(o *stats.Outcomes, q float64) time.Duration {
 	rank := q * float64(successes(o))
 	for i, n := range &o.Latencies {
@@ -92,7 +91,7 @@ func quantile(o *stats.Outcomes, q float64) time.Duration {
 
 func successes(o *stats.Outcomes) uint64 { return o.Requests() - o.Errors }
 
-// subtract removes earlier counts from o. false: a counter has fallen, and o is invalid.
+// subtract removes earlier counts from o. It returns false if a counter has fallen, which leaves o invalid.
 func subtract(o, earlier *stats.Outcomes) bool {
 	ok := o.Errors >= earlier.Errors
 	o.Errors -= earlier.Errors

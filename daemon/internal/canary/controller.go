@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	countsPerTick = 10              // records with counts that all nodes together publish
-	joinTime      = 3 * time.Second // after the start, in which the records of other nodes arrive
+	countsPerTick = 10              // how many count records the whole cluster publishes per tick
+	joinTime      = 3 * time.Second // how long after the start to wait for the records of other nodes
 	judgeEvery    = time.Second
 	canariesFile  = "canaries.json" // in data_dir
 )
 
-// The topics have Snapshot.Decisions and Snapshot.Counts.
+// These topics carry Snapshot.Decisions and Snapshot.Counts.
 var (
 	decisionsTopic = gossip.Topic[map[string]Decision]{Spec: gossip.Canaries}
 	countsTopic    = gossip.Topic[map[string]Counts]{Spec: gossip.CanaryCounts}
@@ -68,7 +68,7 @@ type Controller struct {
 // State is the immutable result of an update.
 type State struct {
 	*Snapshot
-	Unsaved error // of the last attempt to save the set
+	Unsaved error // the error from the last attempt to save the set
 }
 
 // NewController reads the saved canaries, so that the first workers have their shares. If the file
@@ -134,7 +134,7 @@ func (c *Controller) Update(change func(*Set)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	view, peers := c.o.View(), c.peerDecisions()
-	retaining := peers // the file of this node alone may lack a canary
+	retaining := peers // unless the configuration is shared, a canary may be missing on this node only
 	if view.Shared {
 		retaining = nil
 	}
@@ -247,7 +247,7 @@ func (s *State) Problems() []api.Problem {
 	return all
 }
 
-// Lacking returns the live nodes whose decisions do not follow these.
+// Lacking returns the live nodes that have not yet adopted these decisions.
 func (c *Controller) Lacking(decisions map[string]Decision) (names []string) {
 	for name, theirs := range c.peerDecisions() {
 		for id, d := range decisions {
