@@ -151,7 +151,8 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 		sentMetadata:    metadata{Boot: o.Self.Boot, Address: o.Self.Address, Weight: o.Self.Weight},
 	}
 	var err error
-	if c.identity, err = newIdentity(o.IdentityFile); err != nil {
+	c.identity, err = newIdentity(o.IdentityFile)
+	if err != nil {
 		o.Log.Warn("a new identity", "error", err)
 	}
 	c.pinsChanged = true // the number of starts has increased

@@ -34,7 +34,8 @@ func TestForgottenEpochsDoNotReturn(t *testing.T) {
 	}
 	v = newView(steering.Member{Name: "a"})
 	v.forget([]uint64{list[0].Digest()})
-	if v.merge(list[:1]); !has(v, 3) {
+	v.merge(list[:1])
+	if !has(v, 3) {
 		t.Error("a current epoch was not taken in")
 	}
 }

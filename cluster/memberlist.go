@@ -85,7 +85,8 @@ func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 		config.Transport = &cutTransport{transport, o.Reaches}
 	}
 	c.gossip = g
-	if g.list, err = memberlist.Create(config); err != nil {
+	g.list, err = memberlist.Create(config)
+	if err != nil {
 		return errors.Join(err, transport.Shutdown())
 	}
 	close(g.started)

@@ -91,7 +91,8 @@ func (c *Cluster) digestNow() (s digest, to peer, ok bool) {
 	defer c.mu.Unlock()
 	for _, p := range c.view.peers { // in random order
 		if p.alive() {
-			if s = c.digestLocked(); !c.gossip.isLarge() {
+			s = c.digestLocked()
+			if !c.gossip.isLarge() {
 				s.Buckets = nil
 			}
 			return s, p, true
@@ -331,7 +332,8 @@ func (c *Cluster) recordsFor(w recordRequest) (texts [][]byte, to peer, ok bool)
 			texts, size = append(texts, s.raw), size+len(s.raw)
 		}
 	}
-	if to, ok = c.view.peers[w.From]; !to.alive() && w.At.IsValid() {
+	to, ok = c.view.peers[w.From]
+	if !to.alive() && w.At.IsValid() {
 		to.Name, to.gossip, ok = w.From, w.At, true
 	}
 	return texts, to, ok && len(texts) > 0

@@ -86,7 +86,8 @@ func TestADismissedNodeHasLeftUntilItReturns(t *testing.T) {
 	a.mu.Lock()
 	c := a.identity.pins["c"]
 	a.mu.Unlock()
-	if a.learnDepartures([]departure{{"c", c.Key, c.Life - 1}, {"c", []byte("another key"), c.Life}}); strings.Contains(roster(a.Cluster), "left") {
+	a.learnDepartures([]departure{{"c", c.Key, c.Life - 1}, {"c", []byte("another key"), c.Life}})
+	if strings.Contains(roster(a.Cluster), "left") {
 		t.Fatal("the departure of an earlier process or of another key has an effect")
 	}
 	n.eventually("the dismissal", func(c *Cluster) bool {

@@ -319,7 +319,8 @@ func TestTwoNodesThatMeetShareOneSeed(t *testing.T) {
 		a, b := draw("a"), draw("b")
 		was := *a
 		a.adopt(b.seed, b.seedAgreed, b.epochs)
-		if b.adopt(was.seed, was.seedAgreed, was.epochs); a.seed != b.seed {
+		b.adopt(was.seed, was.seedAgreed, was.epochs)
+		if a.seed != b.seed {
 			t.Fatalf("%x and %x", a.seed, b.seed)
 		}
 		if was.seedAgreed && !b.seedAgreed && a.seed != was.seed {
@@ -364,7 +365,8 @@ func TestAFlappingMemberDisplacesNoOtherEpoch(t *testing.T) {
 		t.Errorf("%d removed epochs count as new, so gossip would repeat them", len(learnt))
 	}
 	slices.Reverse(all)
-	if reversed.merge(all); steering.View(reversed.epochs) != steering.View(v.epochs) {
+	reversed.merge(all)
+	if steering.View(reversed.epochs) != steering.View(v.epochs) {
 		t.Error("the retained epochs depend on the order of their arrival")
 	}
 }

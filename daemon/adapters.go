@@ -114,7 +114,8 @@ func (m monitor) reach(pool string, u node.Update) health.Target {
 	t.ProxyV1, t.ByRole = p.ProxyProtocol == "v1", p.AwaitsCheck()
 	if p.TLS != nil {
 		var err error
-		if t.TLS, err = clientTLS(p.TLS, u.Files); err != nil { // the workers have built the same settings
+		t.TLS, err = clientTLS(p.TLS, u.Files)
+		if err != nil { // the workers have built the same settings
 			m.log.Error("probe over TLS", "pool", pool, "err", err)
 		}
 	}

@@ -71,7 +71,8 @@ func TestABackendDrainsToItsDeadline(t *testing.T) {
 	var first []net.Conn // the TCP connections of the first backend
 	for total, had := 6, await(6); len(first) < 3 || s.backend(1).Active == 0; {
 		c := open(raw, "", 1)
-		if total++; await(total) > had {
+		total++
+		if await(total) > had {
 			first, had = append(first, c...), had+1
 		}
 		if total == 100 {

@@ -117,7 +117,8 @@ func TestUnderFireAtItsFirstStartNothingIsInTheWayOfTheNext(t *testing.T) {
 			c.Process.Kill()
 			<-ended
 			tr.end()
-			if more = tr.acted; more {
+			more = tr.acted
+			if more {
 				met++
 			}
 			when := fmt.Sprintf("%s call %d of %s", action, n, strings.Join(tr.calls, ", "))

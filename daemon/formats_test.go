@@ -14,7 +14,8 @@ import (
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	keys := map[string]map[string]string{}
 	for _, r := range newReference(t).rows {
-		if keys[r.path] = map[string]string{}; r.preset != "" && r.preset != "required" && !strings.Contains(r.preset, " ") { // a value, not a sentence
+		keys[r.path] = map[string]string{}
+		if r.preset != "" && r.preset != "required" && !strings.Contains(r.preset, " ") { // a value, not a sentence
 			keys[r.path]["default"] = r.preset
 		}
 	}

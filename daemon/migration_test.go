@@ -46,7 +46,8 @@ func codeInLastColumn(page, title string) (all []string) {
 			continue
 		}
 		last := strings.TrimSpace(cells[len(cells)-2])
-		if inside = inside || last == title; inside {
+		inside = inside || last == title
+		if inside {
 			for _, m := range span.FindAllStringSubmatch(last, -1) {
 				all = append(all, m[1])
 			}

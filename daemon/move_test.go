@@ -238,7 +238,8 @@ func TestWhatANewWorkerRefusesDrainsAndTheRestMoves(t *testing.T) {
 		all, err := admin.Dial(s.socket()).Backends(t.Context())
 		total := 0
 		for _, b := range all {
-			if total += b.Active; b.Address == gone {
+			total += b.Active
+			if b.Address == gone {
 				leave = b.Active
 			}
 		}

@@ -120,7 +120,8 @@ func (d *daemon) open() error {
 	// Missing features only appear in the datapath's Report. Open returns an error only with fastpath.required, or in
 	// an upgrade.
 	var pathless error
-	if d.datapath, pathless = d.openDatapath(); pathless != nil && c.Fastpath.Required || errors.Is(pathless, l4.ErrNoTakeover) {
+	d.datapath, pathless = d.openDatapath()
+	if pathless != nil && c.Fastpath.Required || errors.Is(pathless, l4.ErrNoTakeover) {
 		return codedError{exitMissing, pathless}
 	}
 	if d.datapath != nil && (c.Cluster != nil || len(c.Fastpath.Interfaces) > 0) { // only XDP programs read the heartbeat
@@ -139,7 +140,8 @@ func (d *daemon) open() error {
 	d.traffic = readiness.NewTraffic((&trafficCounter{daemon: d}).take, func() { d.node.Wake() })
 	if c.Cluster != nil {
 		d.identity = d.bootID()
-		if d.cluster, err = d.openCluster(keys, note); err != nil {
+		d.cluster, err = d.openCluster(keys, note)
+		if err != nil {
 			return err
 		}
 		if err := d.openReadiness(note); err != nil {
@@ -147,13 +149,17 @@ func (d *daemon) open() error {
 		}
 		if c.Cluster.Store == nil {
 			d.quorum = d.openQuorum(note)
-		} else if d.external, err = sharedconfig.OpenExternal(c.Cluster.Store); err != nil {
-			return err
+		} else {
+			d.external, err = sharedconfig.OpenExternal(c.Cluster.Store)
+			if err != nil {
+				return err
+			}
 		}
 	}
 	d.interfaces, _ = netdev.Watch(netdev.Interfaces) // without netlink, the node reports that it cannot read the addresses
 	d.acme = acme.New(d.acmeOptions(note))
-	if d.node, err = node.New(d.nodeOptions(pathless)); err != nil {
+	d.node, err = node.New(d.nodeOptions(pathless))
+	if err != nil {
 		return err
 	}
 	d.resumeSessions()
@@ -199,18 +205,21 @@ func (d *daemon) listen() (err error) {
 	d.storedSessions = d.takeSessions()
 	d.storedSockets.drop()
 	if d.socket == nil {
-		if d.socket, err = retryOpen(func() (net.Listener, error) { return admin.Listen(c.Socket) }, admin.ErrServed); err != nil {
+		d.socket, err = retryOpen(func() (net.Listener, error) { return admin.Listen(c.Socket) }, admin.ErrServed)
+		if err != nil {
 			return err
 		}
 	}
 	if c.ReadOnlySocket != "" {
-		if d.readOnly, err = retryOpen(func() (net.Listener, error) { return admin.ListenReadOnly(c.ReadOnlySocket) }, admin.ErrServed); err != nil {
+		d.readOnly, err = retryOpen(func() (net.Listener, error) { return admin.ListenReadOnly(c.ReadOnlySocket) }, admin.ErrServed)
+		if err != nil {
 			return err
 		}
 	}
 	if d.deploy == nil {
 		listenDeploy := func() (net.Listener, error) { return admin.ListenDeploy(admin.DeploySocket(c.Socket), c.DeployGroup) }
-		if d.deploy, err = retryOpen(listenDeploy, admin.ErrServed); err != nil { // without root, only members of the group can use it
+		d.deploy, err = retryOpen(listenDeploy, admin.ErrServed)
+		if err != nil { // without root, only members of the group can use it
 			d.log.Warn("there is no socket for admin.deploy_group", "err", err)
 			err = nil
 		}

@@ -54,7 +54,8 @@ func (s *site) read(network, address, path string) string {
 	for in := bufio.NewReader(res.Body); ; {
 		last := strings.Count(text, "event: look\n") == 2
 		line, err := in.ReadString('\n')
-		if text += line; last || err != nil {
+		text += line
+		if last || err != nil {
 			return text
 		}
 	}

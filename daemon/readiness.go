@@ -18,7 +18,8 @@ import (
 
 // openReadiness prepares the measurements that decide whether a cluster node withdraws itself.
 func (d *daemon) openReadiness(note func(lb.Event)) (err error) {
-	if d.uplink, err = readiness.OpenProber(); err != nil {
+	d.uplink, err = readiness.OpenProber()
+	if err != nil {
 		return err
 	}
 	d.readiness = readiness.New(readiness.Options{

@@ -302,7 +302,8 @@ func (c *exchange) ask() error {
 		return err
 	}
 	name, text, _ := strings.Cut(string(b[:n]), "\n")
-	if c.name = name; text != "hello" {
+	c.name = name
+	if text != "hello" {
 		return fmt.Errorf("got %q", text)
 	}
 	return nil

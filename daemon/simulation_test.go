@@ -53,7 +53,8 @@ func TestASimulatedClusterSpreadsABanWithinThreeSeconds(t *testing.T) {
 		s.awaitMembers(n)
 		time.Sleep(10 * time.Second)
 		everywhere := s.ban()
-		if t.Logf("%d nodes: the workers of all had the ban of a rule after %v", n, everywhere); everywhere > 3*time.Second {
+		t.Logf("%d nodes: the workers of all had the ban of a rule after %v", n, everywhere)
+		if everywhere > 3*time.Second {
 			t.Fail()
 		}
 	})

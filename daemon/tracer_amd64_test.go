@@ -240,12 +240,17 @@ var (
 )
 
 func (l *traced) about(tid int, r *unix.PtraceRegs) (name, file string) {
-	if name = namedBy[r.Orig_rax]; name != "" {
-		if file = l.text(uintptr(r.Rsi)); file == "" {
+	name = namedBy[r.Orig_rax]
+	if name != "" {
+		file = l.text(uintptr(r.Rsi))
+		if file == "" {
 			file, _ = os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", l.pid, int32(r.Rdi))) // fstatat of an open file
 		}
-	} else if name = openAs[r.Orig_rax]; name != "" {
-		file, _ = os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", l.pid, int32(r.Rdi)))
+	} else {
+		name = openAs[r.Orig_rax]
+		if name != "" {
+			file, _ = os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", l.pid, int32(r.Rdi)))
+		}
 	}
 	rest, ours := strings.CutPrefix(file, l.dir)
 	switch {

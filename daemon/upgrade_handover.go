@@ -385,7 +385,8 @@ func (d *daemon) handOver(to *successor) error {
 // keepListeners duplicates the admin listeners, so that they stay open when their servers
 // end.
 func (d *daemon) keepListeners() (err error) {
-	if d.keptListeners.admin, err = duplicate(d.socket); err != nil {
+	d.keptListeners.admin, err = duplicate(d.socket)
+	if err != nil {
 		return err
 	}
 	if d.http != nil {

@@ -97,7 +97,8 @@ func TestTheGuardDrainsTheWorkersIfSIGTERMEndedTheSuccessor(t *testing.T) {
 	var system unix.Utsname
 	var major, minor int
 	unix.Uname(&system)
-	if fmt.Sscanf(string(system.Release[:]), "%d.%d", &major, &minor); 100*major+minor < 615 {
+	fmt.Sscanf(string(system.Release[:]), "%d.%d", &major, &minor)
+	if 100*major+minor < 615 {
 		t.Skip("needs Linux 6.15")
 	}
 	s := newSite(t)

@@ -73,7 +73,8 @@ func readHead(conn io.Reader, head *h1.Response, method string, limits *h1.Limit
 		case !head.Interim():
 			return in[n:], nil
 		}
-		if interim += n; interim > maxInterim {
+		interim += n
+		if interim > maxInterim {
 			return nil, errInterim
 		}
 		in = in[n:]

@@ -91,7 +91,8 @@ func (c *call) run(conn net.Conn) error {
 func (c *call) flush(conn net.Conn) error {
 	for out := c.conn.Output(); len(out) > 0; out = c.conn.Output() {
 		n, err := conn.Write(out)
-		if c.conn.Advance(n); err != nil {
+		c.conn.Advance(n)
+		if err != nil {
 			return err
 		}
 	}

@@ -183,7 +183,8 @@ func rendezvous(nodes []string, target uint64) []string {
 		at, _ := slices.BinarySearchFunc(best, v, func(a, b candidate) int {
 			return cmp.Or(cmp.Compare(b.weight, a.weight), strings.Compare(a.name, b.name))
 		})
-		if best = slices.Insert(best, at, v); len(best) > probersPerBackend {
+		best = slices.Insert(best, at, v)
+		if len(best) > probersPerBackend {
 			best = best[:probersPerBackend]
 		}
 	}

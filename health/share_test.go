@@ -413,7 +413,8 @@ func TestANodeOfALargeClusterFindsThatItAloneHasLostAPool(t *testing.T) {
 		}
 		now := time.Now()
 		peer.Recheck("app")
-		if time.Sleep(50 * time.Millisecond); peer.LastSuccess("app").Before(now) {
+		time.Sleep(50 * time.Millisecond)
+		if peer.LastSuccess("app").Before(now) {
 			t.Error("Recheck has started no probe")
 		}
 	})

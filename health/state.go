@@ -24,7 +24,8 @@ func (s state) after(found lb.Health, rise, fall int) state {
 		s.ok, s.streak = ok, 0
 	}
 	s.streak++
-	if s.downs++; found != lb.Down {
+	s.downs++
+	if found != lb.Down {
 		s.downs = 0
 	}
 	switch {

@@ -108,7 +108,8 @@ func probeDatagram(exchange func([]byte) ([]byte, error), t Target) (detail stri
 // probeDNS sends a recursive query for a name's A records. The name must exist, but need not have such a record.
 func probeDNS(exchange func([]byte) ([]byte, error), name string) (detail string, err error) {
 	question := dnsmessage.Question{Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET}
-	if question.Name, err = dnsmessage.NewName(strings.TrimSuffix(name, ".") + "."); err != nil {
+	question.Name, err = dnsmessage.NewName(strings.TrimSuffix(name, ".") + ".")
+	if err != nil {
 		return "", err
 	}
 	query := dnsmessage.Message{Header: dnsmessage.Header{ID: uint16(rand.Uint32()), RecursionDesired: true}, Questions: []dnsmessage.Question{question}}

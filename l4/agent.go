@@ -56,7 +56,8 @@ func (d *Datapath) placeAgent() error {
 // forwarded packets arrive.
 func (d *Datapath) agentRole() (role uint32, overhead int, ingress []netlink.Link) {
 	tunnel := func(v6 bool) {
-		if overhead = max(overhead, gueOverhead4); v6 {
+		overhead = max(overhead, gueOverhead4)
+		if v6 {
 			overhead = gueOverhead6
 		}
 	}
@@ -70,7 +71,8 @@ func (d *Datapath) agentRole() (role uint32, overhead int, ingress []netlink.Lin
 		if d.applied.translates(v) || d.kernel.loadBackend(n).Flags&bpf.BackendHere == 0 {
 			continue
 		}
-		if role = bpf.AgentOnNode; d.applied.services[v.service].Forward != bpf.ForwardL2 {
+		role = bpf.AgentOnNode
+		if d.applied.services[v.service].Forward != bpf.ForwardL2 {
 			tunnel(v.address.Addr().Is6())
 		}
 		if l := d.host.Holder(v.address.Addr()); l != nil && netdev.IsEthernet(l) {

@@ -26,7 +26,8 @@ func newAgentRig(t *testing.T) *rig {
 	}
 	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != bpf.AcceptPacket && name != bpf.WatchReply })
 	k := new(kernel)
-	if k.Objects, err = bpf.Load(spec, ebpf.CollectionOptions{Cache: kernelTypes}); err != nil {
+	k.Objects, err = bpf.Load(spec, ebpf.CollectionOptions{Cache: kernelTypes})
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { k.close() })

@@ -76,7 +76,8 @@ func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.Fastpat
 	}
 	var next attempt
 	obstacles := obstaclesAt(h, iface) // before generic XDP turns LRO off
-	if next.mode, next.why = a.adopt(iface, mode, k); next.mode == lb.FastpathOff {
+	next.mode, next.why = a.adopt(iface, mode, k)
+	if next.mode == lb.FastpathOff {
 		next.mode, next.why = a.attach(iface, mode, k)
 	}
 	if next.mode != lb.FastpathNative && mode != lb.FastpathGeneric {

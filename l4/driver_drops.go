@@ -39,7 +39,8 @@ func openDriverDrops(namespace uint32) (*driverDrops, error) {
 		return nil, err
 	}
 	c := new(driverDrops)
-	if c.objects, err = ebpf.NewCollection(spec); err != nil {
+	c.objects, err = ebpf.NewCollection(spec)
+	if err != nil {
 		return nil, err
 	}
 	for name, program := range c.objects.Programs {

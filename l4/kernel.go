@@ -90,22 +90,28 @@ func asWords[T bpf.Node | bpf.Peer | bpf.VIPEntry | bpf.Backend | bpf.PathMTU](v
 }
 
 func (k *kernel) mapMemory() (err error) {
-	if k.rows, err = mapWords(k.Rows); err != nil {
+	k.rows, err = mapWords(k.Rows)
+	if err != nil {
 		return err
 	}
-	if k.node, err = mapWords(k.Node); err != nil {
+	k.node, err = mapWords(k.Node)
+	if err != nil {
 		return err
 	}
-	if k.peers, err = mapWords(k.Peers); err != nil {
+	k.peers, err = mapWords(k.Peers)
+	if err != nil {
 		return err
 	}
-	if k.paths, err = mapWords(k.PathMtus); err != nil {
+	k.paths, err = mapWords(k.PathMtus)
+	if err != nil {
 		return err
 	}
-	if k.vipTable, err = mapWords(k.VipTable); err != nil {
+	k.vipTable, err = mapWords(k.VipTable)
+	if err != nil {
 		return err
 	}
-	if k.copies, err = mapWords(k.QuicCopies); err != nil {
+	k.copies, err = mapWords(k.QuicCopies)
+	if err != nil {
 		return err
 	}
 	k.backends, err = mapWords(k.Objects.Backends)

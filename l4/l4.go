@@ -171,16 +171,19 @@ func Open(o Options) (*Datapath, error) {
 }
 
 func (d *Datapath) open() (err error) {
-	if d.network, err = netlink.NewHandle(unix.NETLINK_ROUTE); err != nil {
+	d.network, err = netlink.NewHandle(unix.NETLINK_ROUTE)
+	if err != nil {
 		return fmt.Errorf("open netlink: %w", err)
 	}
-	if d.monitor, err = netdev.Watch(netdev.Interfaces | netdev.Routing); err != nil {
+	d.monitor, err = netdev.Watch(netdev.Interfaces | netdev.Routing)
+	if err != nil {
 		return err
 	}
 	if err := d.readHost(); err != nil {
 		return err
 	}
-	if d.routes, err = newVIPRoutes(d.host, d.options); err != nil {
+	d.routes, err = newVIPRoutes(d.host, d.options)
+	if err != nil {
 		return err
 	}
 	if why := d.load(); why != "" {
@@ -210,7 +213,8 @@ func (d *Datapath) open() (err error) {
 // failed.
 func (d *Datapath) startHeartbeats() {
 	var err error
-	if d.prober, err = newProber(d.planner.address, d.options.Clustered); err != nil {
+	d.prober, err = newProber(d.planner.address, d.options.Clustered)
+	if err != nil {
 		d.options.Log.Debug("the node sends no heartbeats to its peers", "err", err)
 	} else {
 		d.done.Go(d.prober.runReplies)
@@ -219,7 +223,8 @@ func (d *Datapath) startHeartbeats() {
 	sent := make(chan struct{}, 1)
 	d.done.Go(func() { d.prober.runRequests(d.stop, sent) })
 	d.done.Go(func() { d.runLiveness(sent) })
-	if d.diag, err = newDiag(); err != nil {
+	d.diag, err = newDiag()
+	if err != nil {
 		d.options.Log.Debug("the node cannot count connections per epoch", "err", err)
 	}
 }
@@ -241,7 +246,8 @@ func (d *Datapath) load() (why string) {
 	if err != nil {
 		return err.Error()
 	}
-	if d.migration, err = p.migrationTo(k); err == nil {
+	d.migration, err = p.migrationTo(k)
+	if err == nil {
 		err = d.migration.begin(k)
 	}
 	if err == nil && (adopted || d.migration != nil) { // new maps are empty, and the read takes a system call per slot

@@ -144,7 +144,8 @@ func TestListenersOfAClusterAreNotSteeredInAVRF(t *testing.T) {
 	if why := d.hiddenByVRF(h.At(4)); why != "" {
 		t.Errorf("outside the VRF: %s", why)
 	}
-	if d.options.Clustered = false; d.hiddenByVRF(h.At(5)) != "" {
+	d.options.Clustered = false
+	if d.hiddenByVRF(h.At(5)) != "" {
 		t.Error("a single node is rejected")
 	}
 }

@@ -324,7 +324,8 @@ func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}) {
 
 // countRequest advances the counters by one heartbeat. view is this node's own view.
 func (l *liveness) countRequest(view uint16) {
-	if l.differed++; l.view == view || l.down() {
+	l.differed++
+	if l.view == view || l.down() {
 		l.differed = 0
 	}
 	l.missed++ // the reply resets it

@@ -69,7 +69,8 @@ func moves(before, after []int) (moved, least int) {
 		}
 	}
 	for _, owner := range after {
-		if surplus[owner]--; surplus[owner] < 0 {
+		surplus[owner]--
+		if surplus[owner] < 0 {
 			least++
 		}
 	}

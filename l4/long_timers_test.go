@@ -88,10 +88,12 @@ func TestAClientKeepsItsBackendForTheLongestAffinityTimeout(t *testing.T) {
 	atTwoTimes(t, func(t *testing.T, node *virtualClock) {
 		const timeout = 18 * time.Hour
 		kept := keptClient(node, timeout)
-		if node.advance(int(timeout / bpf.FlowTick)); !kept() {
+		node.advance(int(timeout / bpf.FlowTick))
+		if !kept() {
 			t.Error("the client lost its backend before the timeout")
 		}
-		if node.advance(int(timeout/bpf.FlowTick) + 2); kept() {
+		node.advance(int(timeout/bpf.FlowTick) + 2)
+		if kept() {
 			t.Error("the client has its backend after the timeout")
 		}
 	})
@@ -102,7 +104,8 @@ func TestAnEntryOfTheNextTickHasNotExpired(t *testing.T) {
 	t.Parallel()
 	atTwoTimes(t, func(t *testing.T, node *virtualClock) {
 		kept := keptClient(node, time.Minute)
-		if node.advance(-1); !kept() {
+		node.advance(-1)
+		if !kept() {
 			t.Error("the client lost its backend")
 		}
 	})

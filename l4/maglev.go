@@ -80,7 +80,8 @@ func divide(places []int16, claimants []claimant) {
 	for left := len(places); ; {
 		for i := range claimants {
 			t := &claimants[i]
-			if t.credit += t.weight; t.credit < heaviest {
+			t.credit += t.weight
+			if t.credit < heaviest {
 				continue
 			}
 			t.credit -= heaviest
@@ -88,7 +89,8 @@ func divide(places []int16, claimants []claimant) {
 				t.advance()
 			}
 			places[t.place] = t.share
-			if left--; left == 0 {
+			left--
+			if left == 0 {
 				return
 			}
 		}
@@ -96,7 +98,8 @@ func divide(places []int16, claimants []claimant) {
 }
 
 func (t *claimant) advance() {
-	if t.place += t.step; t.place >= steering.Rows {
+	t.place += t.step
+	if t.place >= steering.Rows {
 		t.place -= steering.Rows
 	}
 }

@@ -59,7 +59,8 @@ func loadTranslator(k *kernel) (*translator, error) {
 	if err := spec.LoadAndAssign(&t.NATObjects, &ebpf.CollectionOptions{MapReplacements: shared}); err != nil {
 		return nil, err
 	}
-	if t.ports, err = openSourcePorts(); err != nil {
+	t.ports, err = openSourcePorts()
+	if err != nil {
 		return nil, errors.Join(err, t.Close())
 	}
 	return t, nil

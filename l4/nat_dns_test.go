@@ -81,7 +81,8 @@ func TestNATCarries20000DatagramsASecondToPort53OfOneBackend(t *testing.T) {
 				clients := map[uint16]uint16{}
 				for range rate * step / time.Second {
 					client++
-					if clients[client] = r.ask(client, message(client)); clients[client] == 0 {
+					clients[client] = r.ask(client, message(client))
+					if clients[client] == 0 {
 						t.Fatalf("datagram %d is dropped", client)
 					}
 				}
@@ -113,7 +114,8 @@ func TestTheIDOfAReplySelectsItsClientAtASharedPort(t *testing.T) {
 	if !slices.Equal(clients, []uint16{0, 0, 2, 0}) {
 		t.Errorf("replies go to %v; one with another ID and a copy must reach no client", clients)
 	}
-	if r.d.flows.sweep(); r.d.flows.census().flows != 2 {
+	r.d.flows.sweep()
+	if r.d.flows.census().flows != 2 {
 		t.Errorf("%d flows, want the two open queries", r.d.flows.census().flows)
 	}
 
@@ -133,7 +135,8 @@ func TestTheIDOfAReplySelectsItsClientAtASharedPort(t *testing.T) {
 	if got := r.reply(2000, dnsQuery(9)); got != 0 {
 		t.Errorf("a late reply goes to %d", got)
 	}
-	if r.d.flows.sweep(); NATEntries(r.d) != 0 {
+	r.d.flows.sweep()
+	if NATEntries(r.d) != 0 {
 		t.Errorf("%d entries are left", NATEntries(r.d))
 	}
 }
@@ -168,7 +171,8 @@ func TestOnlyAFlowWithOneExchangeAtPort53GivesUpItsPort(t *testing.T) {
 	other := newNATRig(t, log4)
 	other.translate(to(log4, 1, ""))
 	other.reply(2000, x)
-	if other.advance(time.Minute); other.translate(to(log4, 2, "")) != nil {
+	other.advance(time.Minute)
+	if other.translate(to(log4, 2, "")) != nil {
 		t.Error("a flow to another port than 53 has lost its port")
 	}
 }

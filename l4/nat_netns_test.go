@@ -177,7 +177,8 @@ func TestNATKeepsThePortsOfARange(t *testing.T) {
 			e, err := s.client.DialEcho(one.VIP.Protocol.String(), netip.AddrPortFrom(one.VIP.Addr, port), echoTimeout)
 			s.check(err)
 			defer e.Close()
-			if s.check(e.Exchange(100, echoTimeout)); e.Server.Port() != port {
+			s.check(e.Exchange(100, echoTimeout))
+			if e.Server.Port() != port {
 				t.Errorf("a flow to port %d has reached %s", port, e.Server)
 			}
 			flows = append(flows, e)

@@ -193,7 +193,8 @@ func TestThePortOfAnExpiredNATFlowIsReusedWithoutASweep(t *testing.T) {
 	r := newNATRig(t, log4)
 	expire := func(reply bool) {
 		eachEntry(r.d.flows.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
-			if e.Expires = 0; key.Reply == reply {
+			e.Expires = 0
+			if key.Reply == reply {
 				r.d.flows.table.Put(key, e)
 			}
 		})

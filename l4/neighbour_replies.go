@@ -48,7 +48,8 @@ func (d *Datapath) reconcileReplies() error {
 			groups[neighbourKey{attrs.Index, solicitedNode(vip)}] = vip.Is6()
 		}
 	}
-	if d.upkeep.groups = groups; d.kernel != nil {
+	d.upkeep.groups = groups
+	if d.kernel != nil {
 		errs = append(errs, writeMap(d.kernel.NeighbourReplies, want))
 	}
 	return errors.Join(errs...)

@@ -79,7 +79,8 @@ func (w *nextHops) find(kind string, address netip.Addr) (found nextHop, err err
 	if err != nil {
 		return found, fmt.Errorf("route to %s %s: %w", kind, address, err)
 	}
-	if found.link = w.host.At(route.LinkIndex); found.link == nil {
+	found.link = w.host.At(route.LinkIndex)
+	if found.link == nil {
 		return found, fmt.Errorf("interface to %s %s: it has just appeared", kind, address)
 	}
 	found.mtu = uint16(min(maxMTU, found.link.Attrs().MTU))
@@ -129,10 +130,12 @@ func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 	}
 	iface := found.link
 	p.Ifindex, p.MTU = uint32(iface.Attrs().Index), found.mtu
-	if p.Flags = w.placed.egress(iface); p.Flags == bpf.PeerByKernel {
+	p.Flags = w.placed.egress(iface)
+	if p.Flags == bpf.PeerByKernel {
 		return p, fmt.Errorf("peer %s is behind %s, a %s: %w", address, iface.Attrs().Name, iface.Type(), errByKernel)
 	}
-	if p.MACs, err = w.macs(found); err != nil {
+	p.MACs, err = w.macs(found)
+	if err != nil {
 		return p, fmt.Errorf("MAC address of peer %s: %w", address, err)
 	}
 	p.ValidUntil = monotonic() + uint64(nextHopTTL)

@@ -77,7 +77,8 @@ func TestDroppedPacketsAreSampled(t *testing.T) {
 	long := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 80, "SF"), data(1000))
 	time.Sleep(2 * 250 * time.Millisecond) // waits for the next tick of the programs' clock
 	r.run(long)
-	if seen = drops(); len(seen) == 0 || len(seen[len(seen)-1].Frame) != 128 || seen[len(seen)-1].Length != len(long) {
+	seen = drops()
+	if len(seen) == 0 || len(seen[len(seen)-1].Frame) != 128 || seen[len(seen)-1].Length != len(long) {
 		t.Errorf("of a long one %+v is shown", seen)
 	}
 }

@@ -163,7 +163,8 @@ func (p *PathProber) begin() (token uint32, replies chan probeReply, err error) 
 	}
 	for range probePorts {
 		p.serial++
-		if token = uint32(p.mark)<<16 | uint32(p.serial); p.waiting[portOf(token)] == nil {
+		token = uint32(p.mark)<<16 | uint32(p.serial)
+		if p.waiting[portOf(token)] == nil {
 			replies = make(chan probeReply, 4) // each request may get one
 			p.waiting[portOf(token)] = replies
 			return token, replies, nil

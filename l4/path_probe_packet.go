@@ -152,7 +152,8 @@ func parseProbeReply(packet []byte) (r probeReply, ok bool) {
 	case payload[0] == 0 || payload[0] == 129: // the types of echo replies
 		r.token = binary.BigEndian.Uint32(payload[4:])
 	default:
-		if _, r.from, r.protocol, payload = splitIP(payload[8:]); r.protocol != unix.IPPROTO_UDP || len(payload) < 4 {
+		_, r.from, r.protocol, payload = splitIP(payload[8:])
+		if r.protocol != unix.IPPROTO_UDP || len(payload) < 4 {
 			return r, false
 		}
 		r.port, r.server, r.refused = binary.BigEndian.Uint16(payload), binary.BigEndian.Uint16(payload[2:]), true

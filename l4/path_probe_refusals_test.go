@@ -21,7 +21,8 @@ func TestClosedUDPPortsOfABackendStayWithinItsICMPLimit(t *testing.T) {
 			if r.holds(pathTo(port), now) {
 				continue
 			}
-			if credit -= time.Second; credit < 0 {
+			credit -= time.Second
+			if credit < 0 {
 				t.Fatalf("in round %d, port %d gets no message and looks open", round, port)
 			}
 			r.record(pathTo(port), true, now)
@@ -34,7 +35,8 @@ func TestClosedUDPPortsOfABackendStayWithinItsICMPLimit(t *testing.T) {
 		}
 		r.record(pathTo(port), false, now)
 	}
-	if r.record(pathTo(0), true, now); r.holds(pathTo(0), now) {
+	r.record(pathTo(0), true, now)
+	if r.holds(pathTo(0), now) {
 		t.Error("the only closed port waits")
 	}
 }

@@ -35,7 +35,8 @@ func (r *probeRoutes) find(path steering.BackendPath) (route probeRoute, err err
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.hops == nil || time.Since(r.readAt) > probeRepeat {
-		if r.hops, err = readNextHops(); err != nil {
+		r.hops, err = readNextHops()
+		if err != nil {
 			return route, err
 		}
 		r.readAt = time.Now()
@@ -51,12 +52,14 @@ func (r *probeRoutes) find(path steering.BackendPath) (route probeRoute, err err
 		return route, fmt.Errorf("the route to backend %s has no source address", backend)
 	}
 	if backend.Is4() != path.VIP.Addr.Is4() {
-		if route.client, err = ownAddress(path.VIP.Addr, link.Index); err != nil {
+		route.client, err = ownAddress(path.VIP.Addr, link.Index)
+		if err != nil {
 			return route, fmt.Errorf("%w: %w", ErrNotProbed, err)
 		}
 	}
 	if link.EncapType == "ether" {
-		if route.mac, err = r.hops.neighbour(link.Index, hop.gateway); err != nil {
+		route.mac, err = r.hops.neighbour(link.Index, hop.gateway)
+		if err != nil {
 			return route, fmt.Errorf("MAC address of backend %s: %w", backend, err)
 		}
 	}
@@ -66,7 +69,8 @@ func (r *probeRoutes) find(path steering.BackendPath) (route probeRoute, err err
 // readNextHops reads the state of the caller's network namespace. It looks in the VRF of this process first.
 func readNextHops() (w *nextHops, err error) {
 	w = &nextHops{network: new(netlink.Handle), vrfs: []int{netdev.OwnVRF()}}
-	if w.host, err = netdev.Read(w.network); err != nil {
+	w.host, err = netdev.Read(w.network)
+	if err != nil {
 		return nil, err
 	}
 	for _, l := range w.host.Links {
@@ -74,7 +78,8 @@ func readNextHops() (w *nextHops, err error) {
 			w.vrfs = append(w.vrfs, l.Attrs().Index)
 		}
 	}
-	if w.neighbours, err = readNeighbours(w.network); err != nil {
+	w.neighbours, err = readNeighbours(w.network)
+	if err != nil {
 		return nil, err
 	}
 	return w, nil

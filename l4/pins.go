@@ -117,7 +117,8 @@ func (p pins) load(o Options) (*kernel, bool, error) {
 	if o.load == nil {
 		o.load = bpf.Load
 	}
-	if k.Objects, err = o.load(spec, ebpf.CollectionOptions{MapReplacements: pinned}); err != nil {
+	k.Objects, err = o.load(spec, ebpf.CollectionOptions{MapReplacements: pinned})
+	if err != nil {
 		return nil, false, fmt.Errorf("load the programs: %w", err)
 	}
 	if err := p.pinMaps(k, pinned); err != nil {

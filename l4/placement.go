@@ -78,7 +78,8 @@ func (d *Datapath) placeFinders(before map[int]bool) {
 				attrs.Name, err))
 			continue
 		}
-		if d.placed.finders[attrs.Index] = true; lacked && before[attrs.Index] {
+		d.placed.finders[attrs.Index] = true
+		if lacked && before[attrs.Index] {
 			d.repaired(attrs.Name, "attached the program in traffic control again")
 		}
 	}

@@ -148,7 +148,8 @@ func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tab
 			}
 			at, known := index[cookie]
 			if !known {
-				if at, known = free(); !known {
+				at, known = free()
+				if !known {
 					return fmt.Errorf("more than %d listening sockets", bpf.Slots)
 				}
 				index[cookie] = at
@@ -247,7 +248,8 @@ func (p *planner) number(members []steering.Member, self string, have tables, wa
 		address := bpf.AddressOf(m.Address)
 		at, known := index[address]
 		if !known || at == bpf.Self {
-			if at, known = free(); !known {
+			at, known = free()
+			if !known {
 				return nil, fmt.Errorf("%d members are too many: at most %d", len(members), bpf.Peers-2)
 			}
 			index[address] = at
@@ -320,7 +322,8 @@ func planVIPs(s steering.Steering, services map[steering.VIP]uint32, have tables
 		place, known := places[address]
 		number := have.vipTable[place].VIP
 		if !known {
-			if place, known = freePlace(address, have.vipTable, want.vipTable); !known {
+			place, known = freePlace(address, have.vipTable, want.vipTable)
+			if !known {
 				return fmt.Errorf("the table of VIPs has no room for %s", address.Addr())
 			}
 			number = 0
@@ -428,7 +431,8 @@ func freePlace(a bpf.Address, taken ...map[uint32]bpf.VIPEntry) (place uint32, o
 			if slices.ContainsFunc(taken, func(m map[uint32]bpf.VIPEntry) bool { _, is := m[at]; return is }) {
 				continue
 			}
-			if free++; free > most {
+			free++
+			if free > most {
 				place, most = at, free
 			}
 		}

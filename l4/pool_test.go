@@ -106,12 +106,14 @@ func (l loaded) duplicate() (o bpf.Objects, err error) {
 	c := ebpf.Collection{Maps: map[string]*ebpf.Map{}, Programs: map[string]*ebpf.Program{}}
 	defer c.Close()
 	for name, m := range l.maps {
-		if c.Maps[name], err = m.Clone(); err != nil {
+		c.Maps[name], err = m.Clone()
+		if err != nil {
 			return o, err
 		}
 	}
 	for name, p := range l.programs {
-		if c.Programs[name], err = p.Clone(); err != nil {
+		c.Programs[name], err = p.Clone()
+		if err != nil {
 			return o, err
 		}
 	}

@@ -186,7 +186,8 @@ func TestMembersWithTheSameNumberAreSteeredByRows(t *testing.T) {
 	for names, i := map[uint32]string{}, 0; ; i++ { // about 5000 names, at most 2^24
 		b.Name = fmt.Sprint("node-", i)
 		number := quicid.Node(quicSecret, b.Name)
-		if a.Name = names[number]; a.Name != "" {
+		a.Name = names[number]
+		if a.Name != "" {
 			break
 		}
 		names[number] = b.Name

@@ -116,7 +116,8 @@ func (d *Datapath) reconcileAttachments() {
 		return
 	}
 	if d.attach.lostSocketLookup() {
-		if d.steerSockets(); d.report.Sockets.Steered {
+		d.steerSockets()
+		if d.report.Sockets.Steered {
 			d.repaired("sockets", "attached the sk_lookup program again")
 		}
 	}

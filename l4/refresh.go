@@ -24,7 +24,8 @@ func (d *Datapath) runRefresh() {
 			complete := d.refreshNextHops()
 			d.refreshNAT()
 			d.mu.Unlock()
-			if retries--; complete {
+			retries--
+			if complete {
 				retries = 0
 			}
 		}

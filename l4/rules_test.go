@@ -255,7 +255,8 @@ func TestAWithdrawnVIPIsServedByTheFailoverOwner(t *testing.T) {
 	known, unknown := established(t), segment("A")
 	most := func(m steering.Member) (set []steering.Member) { // gives m nearly all rows, including that of the segment
 		for _, n := range only(edge1, edge2, edge3) {
-			if n.Weight = 1; n.Name == m.Name {
+			n.Weight = 1
+			if n.Name == m.Name {
 				n.Weight = 100_000
 			}
 			set = append(set, n)

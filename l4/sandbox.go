@@ -43,7 +43,8 @@ func openSandbox(live *kernel) (*sandbox, error) {
 	shared := live.maps()
 	maps.DeleteFunc(shared, func(name string, _ *ebpf.Map) bool { return slices.Contains(sandboxMaps, name) })
 	s := &sandbox{live: live}
-	if s.Objects, err = bpf.Load(spec, ebpf.CollectionOptions{MapReplacements: shared}); err != nil {
+	s.Objects, err = bpf.Load(spec, ebpf.CollectionOptions{MapReplacements: shared})
+	if err != nil {
 		return nil, fmt.Errorf("load the programs: %w", err)
 	}
 	return s, nil
@@ -64,7 +65,8 @@ func (k *keptSandbox) open(live *kernel) (s *sandbox, err error) {
 	if k.loaded != nil {
 		k.expiry.Reset(sandboxKept)
 	} else if live != nil {
-		if k.loaded, err = openSandbox(live); err == nil {
+		k.loaded, err = openSandbox(live)
+		if err == nil {
 			k.expiry = time.AfterFunc(sandboxKept, k.release)
 		}
 	}

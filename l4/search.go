@@ -77,7 +77,8 @@ func (d *Datapath) refreshSearches() {
 		numbers, silent := d.probeTargets()
 		for target, is := range p.follow(silent) {
 			b := d.kernel.loadBackend(numbers[target])
-			if b.Flags &^= bpf.BackendSilent; is {
+			b.Flags &^= bpf.BackendSilent
+			if is {
 				b.Flags |= bpf.BackendSilent
 			}
 			d.kernel.storeBackend(numbers[target], b)
@@ -115,7 +116,8 @@ func (k *kernel) writeSearches(t tables) error {
 	for number, s := range t.services {
 		if _, searches := searching[number]; searches {
 			order := orderOf(members[number])
-			if errs = append(errs, k.writeOrder(number, order)); order.Incomplete != 0 {
+			errs = append(errs, k.writeOrder(number, order))
+			if order.Incomplete != 0 {
 				s.Flags |= bpf.ServiceTracks
 			}
 		}

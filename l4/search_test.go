@@ -52,7 +52,8 @@ func (f *farm) serve(node *rig, takes ...int) {
 func (f *farm) apply(node *rig, s steering.SteeredService) {
 	node.apply(services(s)).reachAll(func(b *bpf.Backend) {
 		i := slices.Index(f.hosts, b.Address.Addr().String())
-		if b.MACs[0][5] = byte(i); f.bare[i] || f.cutOff[i] {
+		b.MACs[0][5] = byte(i)
+		if f.bare[i] || f.cutOff[i] {
 			b.Flags |= bpf.BackendSilent
 		}
 	})
@@ -69,10 +70,12 @@ func (f *farm) send(node *rig, frame []byte) (host int, got []byte, reason lb.Re
 		if reason == lb.XDPQuery {
 			f.queries++
 		}
-		if host = int(out[5]); f.bare[host] {
+		host = int(out[5])
+		if f.bare[host] {
 			return host, nil, reason
 		}
-		if verdict, frame = f.agents[host].filter(f.agents[host].AcceptPacket, out); verdict == tcNext {
+		verdict, frame = f.agents[host].filter(f.agents[host].AcceptPacket, out)
+		if verdict == tcNext {
 			return host, frame, reason
 		} else if verdict != tcRedirect {
 			f.t.Fatalf("the agent has the verdict %d for % x", verdict, out)

@@ -64,7 +64,8 @@ func (s *settings) apply(want map[string][]string) (changes []change, err error)
 			delete(before, key)
 		}
 	}
-	if s.wanted = want; len(before) != saved {
+	s.wanted = want
+	if len(before) != saved {
 		errs = append(errs, s.save(before))
 	}
 	return changes, errors.Join(errs...)

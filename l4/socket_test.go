@@ -122,7 +122,8 @@ func TestANodeWithoutTunnelsLeavesTheSlotsToTheReceiveQueues(t *testing.T) {
 	r := newRig(t, edge1)
 	for _, c := range []struct{ byQueue, tunnels, selects bool }{{true, true, true}, {true, false, false}, {false, false, true}} {
 		s := steeringOf(edge1)
-		if bind.ByQueue, s.Tags = c.byQueue, nil; c.tunnels {
+		bind.ByQueue, s.Tags = c.byQueue, nil
+		if c.tunnels {
 			s.Tags = []uint32{1}
 		}
 		s.Binds = []steering.SteeredBind{bind}

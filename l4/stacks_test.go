@@ -175,7 +175,8 @@ func TestEveryModeWorksOnStackedInterfaces(t *testing.T) {
 		}
 		s.ip(a.ns, "link set eth0 up")
 		a.reconcile()
-		if a.wantInterfaces("up0 off"); !a.merges("eth0") || attached(a) != 0 {
+		a.wantInterfaces("up0 off")
+		if !a.merges("eth0") || attached(a) != 0 {
 			t.Errorf("%s: afterwards, GRO of the card is %t and its program %d", c.name, a.merges("eth0"), attached(a))
 		}
 	}
@@ -196,7 +197,8 @@ func (s *lanSite) wantEveryMode(stack string) {
 			}
 		}
 		c := s.dial(netip.AddrPortFrom(vip, 80))
-		if c.echo(); c.node != "edge-2" {
+		c.echo()
+		if c.node != "edge-2" {
 			s.t.Errorf("%s: %s was answered by %s", stack, vip, c.node)
 		}
 	}

@@ -102,7 +102,8 @@ func TestEveryWriteLeavesValidReferences(t *testing.T) {
 			for _, w := range diff(have, want) {
 				have.record(w)
 				if w.table == tableRows {
-					if rows++; rows > 1 {
+					rows++
+					if rows > 1 {
 						continue // one row like the other: keeps the test fast
 					}
 				}

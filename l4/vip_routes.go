@@ -196,7 +196,8 @@ func (d *Datapath) reconcileRoutes() error {
 			err = cmp.Or(d.routes.remove(r), err)
 		}
 	}
-	if d.routes.wanted = want; len(restored) > 0 {
+	d.routes.wanted = want
+	if len(restored) > 0 {
 		slices.Sort(restored)
 		d.repaired("routes", fmt.Sprintf("restored %d local routes of VIPs that other software had removed, such as that of %s",
 			len(restored), restored[0]))

@@ -68,7 +68,8 @@ func Readings(target string) ([]string, error) {
 	}
 	all, err := urlpath.Readings(path)
 	for _, reading := range all {
-		if reading = CanonicalPath(reading); !slices.Contains(paths, reading) {
+		reading = CanonicalPath(reading)
+		if !slices.Contains(paths, reading) {
 			paths = append(paths, reading)
 		}
 	}
@@ -95,7 +96,8 @@ func CutPrefix(path, prefix string) (rest string, ok bool) {
 		if c != prefix[i] {
 			return "", false
 		}
-		if path = path[n:]; c == '/' && i+1 < len(prefix) {
+		path = path[n:]
+		if c == '/' && i+1 < len(prefix) {
 			path = strings.TrimLeft(path, "/")
 		}
 	}

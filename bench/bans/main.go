@@ -90,10 +90,12 @@ func (s *site) start() (err error) {
 			return err
 		}
 	}
-	if s.client, err = s.Join("client", 100); err != nil {
+	s.client, err = s.Join("client", 100)
+	if err != nil {
 		return err
 	}
-	if s.peer, err = s.Join("haproxy", 200); err != nil {
+	s.peer, err = s.Join("haproxy", 200)
+	if err != nil {
 		return err
 	}
 	if err := lan.Command(s.client, "ip", "route add %s via 10.88.0.1", vip); err != nil {

@@ -174,7 +174,8 @@ func discard(r io.Reader) (sum int) {
 	defer buffers.Put(b)
 	for {
 		n, err := r.Read(b[:])
-		if sum += n; err != nil {
+		sum += n
+		if err != nil {
 			return sum
 		}
 	}

@@ -47,7 +47,8 @@ func startProxies(origin, dir, relayOption string) (started []*proxy, err error)
 	}
 	for name, program := range programs {
 		p := &proxy{name: name, addrs: map[string]string{onTCP: rig.FreeAddr(), onTLS: rig.FreeAddr()}}
-		if p.Running, err = program.Pinned(0).Start(origin, onTCP, p.addrs[onTCP], onTLS, p.addrs[onTLS]); err != nil {
+		p.Running, err = program.Pinned(0).Start(origin, onTCP, p.addrs[onTCP], onTLS, p.addrs[onTLS])
+		if err != nil {
 			return started, err
 		}
 		started = append(started, p)

@@ -94,7 +94,8 @@ func run() error {
 	if err := errors.Join(err, os.Chmod(dir, 0o755)); err != nil { // for workers without privileges
 		return err
 	}
-	if b.lbd, err = build(from, dir); err != nil {
+	b.lbd, err = build(from, dir)
+	if err != nil {
 		return err
 	}
 	for range 500 {

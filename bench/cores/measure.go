@@ -93,7 +93,8 @@ func signal(dir, name, text, responses string, n int) (files []string, err error
 		return nil, err
 	}
 	err = rig.Until(context.Background(), time.Minute, func() error {
-		if files, _ = filepath.Glob(filepath.Join(dir, responses)); len(files) != n {
+		files, _ = filepath.Glob(filepath.Join(dir, responses))
+		if len(files) != n {
 			return fmt.Errorf("%d of %d workers have written %s", len(files), n, responses)
 		}
 		return nil

@@ -132,7 +132,8 @@ func (a *attack) run(o options, r *rig.Running) *result {
 	res.sent = sent.Load()
 	res.grew = peak() - before
 	for end := time.Now().Add(comeBack); ; time.Sleep(500 * time.Millisecond) {
-		if res.stays = r.Memory() - before; res.stays <= breath || time.Now().After(end) {
+		res.stays = r.Memory() - before
+		if res.stays <= breath || time.Now().After(end) {
 			break
 		}
 	}

@@ -57,7 +57,8 @@ func serveGoaway(c net.Conn) {
 		if err != nil {
 			return
 		}
-		if read += n; read > goawayAfter && !sent {
+		read += n
+		if read > goawayAfter && !sent {
 			sent = true
 			if _, err := c.Write(goaway); err != nil {
 				return

@@ -117,7 +117,8 @@ func (c *conn) requestHTTP2() error {
 		case *http2.GoAwayFrame, *http2.RSTStreamFrame:
 			return fmt.Errorf("received %v", f)
 		case *http2.DataFrame:
-			if body += string(f.Data()); f.StreamEnded() && body == "ok" {
+			body += string(f.Data())
+			if f.StreamEnded() && body == "ok" {
 				return nil
 			}
 		}

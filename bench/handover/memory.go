@@ -84,7 +84,8 @@ func (k kind) measure(o options, starts []func() (*rig.Running, error)) ([]float
 	for _, n := range []int{500, o.idle} {
 		for _, p := range proxies {
 			conns, err := k.open(p.Addr, "/", n)
-			if all = append(all, conns...); err != nil {
+			all = append(all, conns...)
+			if err != nil {
 				return nil, err
 			}
 		}

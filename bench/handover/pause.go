@@ -89,7 +89,8 @@ func probe(conns []*conn, during func() error) (time.Duration, error) {
 	err := during()
 	over.Store(true)
 	probes.Wait()
-	if errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil }); len(errs) > 0 {
+	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	if len(errs) > 0 {
 		err = errors.Join(err, fmt.Errorf("%d of %d connections failed, the first with: %w", len(errs), len(conns), errs[0]))
 	}
 	return slices.Max(longest).Round(100 * time.Microsecond), err

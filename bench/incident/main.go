@@ -110,7 +110,8 @@ func run() error {
 					cells[k+1] = results[k].String()
 				})
 			}
-			if all.Wait(); errors.Join(errs...) != nil {
+			all.Wait()
+			if errors.Join(errs...) != nil {
 				return errors.Join(errs...)
 			}
 			table.Row(holds(f, results), cells[:]...)

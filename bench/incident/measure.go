@@ -50,7 +50,8 @@ func measure(s scenario, f fault, who subject) (result, error) {
 	var addrs []string
 	list, count, size := "", s.backends, workers
 	if who.backend == "" {
-		if count, size = 1, workers*s.backends; f != healthy {
+		count, size = 1, workers*s.backends
+		if f != healthy {
 			f, size = healthy, size-workers
 		}
 	}
@@ -116,7 +117,8 @@ func backend(workers int, f fault, began *atomic.Pointer[time.Time]) http.Handle
 		case f == fails:
 			work, status, code = 0, 500, "13"
 		}
-		if time.Sleep(work); r.ProtoMajor == 1 {
+		time.Sleep(work)
+		if r.ProtoMajor == 1 {
 			w.WriteHeader(status)
 			return
 		}
@@ -144,7 +146,8 @@ func (s scenario) send(addrs []string, began *atomic.Pointer[time.Time]) result 
 	for at := time.Now(); at.Before(begin.Add(length)); at = at.Add(time.Duration(random.ExpFloat64() * pause)) {
 		work := float64(s.work) * math.Exp(0.5*random.NormFloat64()-0.125)
 		if s.isMixed { // one request in ten costs 20 times as much
-			if work /= 2.9; random.IntN(10) == 0 {
+			work /= 2.9
+			if random.IntN(10) == 0 {
 				work *= 20
 			}
 		}
@@ -154,7 +157,8 @@ func (s scenario) send(addrs []string, began *atomic.Pointer[time.Time]) result 
 			if ok := s.succeeds(client, url); at.After(begin) {
 				mu.Lock()
 				defer mu.Unlock()
-				if times = append(times, 1000*time.Since(at).Seconds()); !ok {
+				times = append(times, 1000*time.Since(at).Seconds())
+				if !ok {
 					failed++
 				}
 			}

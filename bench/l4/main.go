@@ -53,11 +53,13 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if b.only, err = regexp.Compile(*only); err != nil {
+	b.only, err = regexp.Compile(*only)
+	if err != nil {
 		log.Fatalf("-only: %v", err)
 	}
 	if *against != "" {
-		if b.other, err = b.loadOther(*against, spec); err != nil {
+		b.other, err = b.loadOther(*against, spec)
+		if err != nil {
 			log.Fatalf("%s: %v", *against, err)
 		}
 	}
@@ -166,7 +168,8 @@ func (b *bench) checkYardstick(c testCase) error {
 		if err != nil {
 			return err
 		}
-		if share = float64(after-before) / float64(b.packets); share > 0.98 {
+		share = float64(after-before) / float64(b.packets)
+		if share > 0.98 {
 			return nil
 		}
 	}

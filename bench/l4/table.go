@@ -14,7 +14,8 @@ const againstTarget = 1.03
 
 // table runs every case and prints its figures.
 func (b *bench) table() (err error) {
-	if b.stretch, err = b.timeOfStretch(); err != nil {
+	b.stretch, err = b.timeOfStretch()
+	if err != nil {
 		return err
 	}
 	fmt.Printf("Medians of %d rounds of %d packets, above the time of an empty program. The yardstick is a Maglev ring with an\n", b.rounds, b.packets)

@@ -106,7 +106,8 @@ func fillCache(ctx context.Context, address string, n int) error {
 		if err := errors.Join(errs...); err != nil {
 			return err
 		}
-		if missing = slices.Concat(left...); len(missing) == 0 {
+		missing = slices.Concat(left...)
+		if len(missing) == 0 {
 			return nil
 		}
 		time.Sleep(2 * time.Second) // without free memory, the cache refuses a key for a second

@@ -125,7 +125,8 @@ func run() error {
 	}
 	times := make([][]time.Duration, len(names))
 	if err := driver.Alternate(rounds.Count, names, func(i int) error {
-		if runtime.GC(); i == 0 {
+		runtime.GC()
+		if i == 0 {
 			return send(origin.Addr, rate, &times[0])
 		}
 		return with(all[i-1], func(r *rig.Running) error { return measure(all[i-1], r, rate, &times[i]) })
@@ -150,7 +151,8 @@ func measure(p rig.Proxy, r *rig.Running, rate float64, times *[]time.Duration) 
 	sent := make(chan error)
 	go func() { sent <- send(r.Addr, rate, times) }()
 	for second := 1; second < int(rounds.Length.Seconds()) && err == nil && !*quiet; second++ {
-		if time.Sleep(time.Second); strings.HasPrefix(p.Name, "lbd") {
+		time.Sleep(time.Second)
+		if strings.HasPrefix(p.Name, "lbd") {
 			_, err = rig.NewNode(*binary, r.Dir).Metrics()
 		} else {
 			err = rig.Probe{Client: http.DefaultClient, URL: "http://" + r.Addr + "/metrics"}.Get()

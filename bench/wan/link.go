@@ -56,7 +56,8 @@ func (l link) open(congestion string) (place, error) {
 }
 
 func openEnd(fd *int, ip, congestion string) (err error) {
-	if *fd, err = unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err != nil {
+	*fd, err = unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
 		return err
 	}
 	request, _ := unix.NewIfreq("wan")
@@ -112,7 +113,8 @@ func (l link) carry(a, b int) {
 func (l link) receive(d *direction, now time.Duration) {
 	for range 256 {
 		p := &d.packets[d.tail%len(d.packets)]
-		if p.length, _ = unix.Read(d.from, p.data[:]); p.length <= 0 {
+		p.length, _ = unix.Read(d.from, p.data[:])
+		if p.length <= 0 {
 			return
 		}
 		if d.busyUntil-now <= l.queue && d.tail-d.head < len(d.packets)-1 && rand.Float64() >= l.loss {

@@ -165,10 +165,12 @@ func (r *row) measure(column, binary string) (float64, error) {
 	if r.farOrigin {
 		v.at, originAt, originAddr = here, beyond, farIP+":80"
 	}
-	if v.origin, err = startOrigin(originAt, originAddr); err != nil {
+	v.origin, err = startOrigin(originAt, originAddr)
+	if err != nil {
 		return 0, err
 	}
-	if v.dir, err = os.MkdirTemp("", "wan-"); err != nil {
+	v.dir, err = os.MkdirTemp("", "wan-")
+	if err != nil {
 		return 0, err
 	}
 	defer os.RemoveAll(v.dir)
@@ -179,7 +181,8 @@ func (r *row) measure(column, binary string) (float64, error) {
 	}
 	proxy := r.proxy(column, binary)
 	proxy.Log = v.dir + "/log"
-	if v.proxy, err = proxy.Start(originAddr, "{certificate}", v.dir+"/site"); err != nil {
+	v.proxy, err = proxy.Start(originAddr, "{certificate}", v.dir+"/site")
+	if err != nil {
 		return 0, fmt.Errorf("%w\n%s", err, rig.LogTail(proxy.Log))
 	}
 	defer func() {

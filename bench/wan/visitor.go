@@ -197,7 +197,8 @@ func stalledUploads(v *visitor) (float64, error) {
 	other, err := local.connect()
 	clients := make([]*client, 10)
 	for i := 0; i < len(clients) && err == nil; i++ {
-		if clients[i], err = v.connect(); err == nil {
+		clients[i], err = v.connect()
+		if err == nil {
 			go clients[i].post("/stall/10000000")
 			time.Sleep(1500 * time.Millisecond)
 		}

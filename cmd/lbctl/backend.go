@@ -172,7 +172,8 @@ func (c *ctl) overrideWeight(cmd *cobra.Command, id, text, node string, a api.Ch
 	if err := c.override(ctx, o, a); err != nil {
 		return err
 	}
-	if text = "the weight " + text; o.ClearWeight {
+	text = "the weight " + text
+	if o.ClearWeight {
 		text = "its configured weight"
 	}
 	return c.printResult(o, id, "%s now has %s%s", id, text, onNode(node))
@@ -190,7 +191,8 @@ func (c *ctl) backendRemove() *cobra.Command {
 
 func (c *ctl) edit(cmd *cobra.Command, e api.BackendEdit, id string, a api.ChangeOptions) error {
 	var err error
-	if e.ID, err = backendID(id); err != nil {
+	e.ID, err = backendID(id)
+	if err != nil {
 		return err
 	}
 	return c.change(cmd, "preparing the configuration in the workers", func(api *admin.Client) (api.ChangeResult, error) {

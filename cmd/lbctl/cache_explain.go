@@ -50,10 +50,12 @@ func (c *ctl) cacheRequest(use, short, long string, print func(admin.CacheExplan
 	cmd.Flags().StringVar(&q.Listener, "listener", "", "listener that receives the request (default: selected by scheme and port)")
 	cmd.RegisterFlagCompletionFunc("listener", c.completeListener)
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
-		if q.URL = args[0]; !strings.Contains(q.URL, "://") {
+		q.URL = args[0]
+		if !strings.Contains(q.URL, "://") {
 			q.URL = "http://" + q.URL
 		}
-		if q.Header, err = parseHeaders(headers); err != nil {
+		q.Header, err = parseHeaders(headers)
+		if err != nil {
 			return err
 		}
 		ctx, cancel := withTimeout(cmd)

@@ -66,7 +66,8 @@ The exit code is 1 if a URL got an incomplete response or a status of 400 or abo
 		if parallel < 1 || parallel > 256 {
 			return usage{fmt.Errorf("--parallel %d: use 1 to 256", parallel)}
 		}
-		if w.header, err = parseHeaders(headers); err != nil {
+		w.header, err = parseHeaders(headers)
+		if err != nil {
 			return err
 		}
 		urls := args
@@ -159,7 +160,8 @@ func (w *warmer) get(ctx context.Context, out *warmed) error {
 	}
 	defer res.Body.Close()
 	out.Status, out.Cache = res.StatusCode, cacheOutcome(res.Header)
-	if out.Bytes, err = io.Copy(io.Discard, res.Body); err != nil {
+	out.Bytes, err = io.Copy(io.Discard, res.Body)
+	if err != nil {
 		return fmt.Errorf("the response is incomplete: %w", err)
 	}
 	if res.StatusCode >= 400 {

@@ -52,7 +52,8 @@ new certificate together with its key. If the command fails, no file has changed
 // let a remote host choose the directory. If a file is missing or unreadable here, lbd keeps the content that it
 // already has.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
-	if d.Text, err = c.readDocument(file); err != nil {
+	d.Text, err = c.readDocument(file)
+	if err != nil {
 		return d, err
 	}
 	d.Name = file
@@ -122,7 +123,8 @@ func (r *fileReader) read(name, path string) error {
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("read %s: it is not a regular file", path)
 	}
-	if r.total += int64(len(name)) + info.Size(); r.total > api.MaxSharedBytes {
+	r.total += int64(len(name)) + info.Size()
+	if r.total > api.MaxSharedBytes {
 		return errTooLarge
 	}
 	content, err := os.ReadFile(path)

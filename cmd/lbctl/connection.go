@@ -97,7 +97,8 @@ func (c *ctl) connectionFlags(cmd *cobra.Command) func() (stats.ConnectionSelect
 	cmd.RegisterFlagCompletionFunc("backend", c.completeBackend)
 	return func() (_ stats.ConnectionSelector, err error) {
 		if *client != "" {
-			if s.Client, err = stats.ParseClient(*client); err != nil {
+			s.Client, err = stats.ParseClient(*client)
+			if err != nil {
 				return s, usage{fmt.Errorf("--client: %w", err)}
 			}
 		}

@@ -62,7 +62,8 @@ binary must be beside lbctl or in PATH. The result shows no backends and no pack
 			q.Tuple = strings.Join(args, " ")
 		}
 		var err error
-		if q.Header, err = parseHeaders(headers); err != nil {
+		q.Header, err = parseHeaders(headers)
+		if err != nil {
 			return err
 		}
 		var e admin.Explanation

@@ -47,7 +47,8 @@ func TestAnUpgradeNamesTheWorkersOfEarlierUpgradesThatStillRun(t *testing.T) {
 	before := admin.Status{Drains: []stats.WorkerDrain{{Worker: "1.0", PID: 10, Exited: true}, {Worker: "1.1", PID: 11}}}
 	now := admin.Status{Drains: append(before.Drains, stats.WorkerDrain{Worker: "2.0", PID: 20, Connections: new(stats.Handover)})}
 	h := handoverOf(drainsSince(before, now), nil)
-	if h.Earlier = runningOf(before, now); !strings.Contains(h.summary(), "earlier upgrades: 1 worker;") {
+	h.Earlier = runningOf(before, now)
+	if !strings.Contains(h.summary(), "earlier upgrades: 1 worker;") {
 		t.Errorf("the summary is %s", h.summary())
 	}
 }

@@ -37,7 +37,8 @@ func withColumn[T any](t *table, column int, head string, rows []T, value func(T
 	if !slices.ContainsFunc(rows, func(r T) bool { return value(r) != "" }) {
 		return t
 	}
-	if t.heads = slices.Insert(t.heads, column, head); t.narrow > 0 {
+	t.heads = slices.Insert(t.heads, column, head)
+	if t.narrow > 0 {
 		t.narrow++
 	}
 	for i, r := range rows {

@@ -61,7 +61,8 @@ pools: { app: { backends: [%q] } }`, files.URL, backend.Listener.Addr()))
 				t.Fatal(err)
 			}
 			got, _ := io.ReadAll(res.Body)
-			if res.Body.Close(); string(got) == want && downloads.Load() > 0 {
+			res.Body.Close()
+			if string(got) == want && downloads.Load() > 0 {
 				return
 			}
 			if time.Now().After(end) {

@@ -58,7 +58,8 @@ pools:
 	for user := 100; user < 164; user++ {
 		body := fmt.Sprintf(`{"model": "org/llama-8b", "user": "%d"}`, user)
 		first := post(body)
-		if seen[first] = true; post(body) != first {
+		seen[first] = true
+		if post(body) != first {
 			t.Errorf("user %d has changed the backend", user)
 		}
 	}

@@ -97,7 +97,8 @@ const draftType = "application/vnd.cirque.draft+json"
 func isDraft(r *http.Request) bool { return r.Header.Get("Content-Type") == draftType }
 
 func readDraft(r *http.Request) (d api.Draft, err error) {
-	if d.Name = r.URL.Query().Get("file"); !isDraft(r) {
+	d.Name = r.URL.Query().Get("file")
+	if !isDraft(r) {
 		d.Text, err = readText(r)
 		return d, err
 	}
@@ -145,7 +146,8 @@ func checkContent(text []byte) error {
 // hasContent reports whether a YAML text contains anything besides comments and the "---" marker.
 func hasContent(text []byte) bool {
 	for line := range bytes.Lines(text) {
-		if line = bytes.TrimSpace(bytes.TrimPrefix(line, []byte("---"))); len(line) > 0 && line[0] != '#' {
+		line = bytes.TrimSpace(bytes.TrimPrefix(line, []byte("---")))
+		if len(line) > 0 && line[0] != '#' {
 			return true
 		}
 	}

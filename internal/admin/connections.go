@@ -36,7 +36,8 @@ func (a *endpointServer) connections(c *call) (err error) {
 		return badRequest("limit: a list has at most %d connections; select fewer", stats.MaxConnections)
 	}
 	if query.Has("client") {
-		if q.Client, err = stats.ParseClient(query.Get("client")); err != nil {
+		q.Client, err = stats.ParseClient(query.Get("client"))
+		if err != nil {
 			return badRequest("client: %v", err)
 		}
 	}

@@ -91,23 +91,27 @@ func (a *endpointServer) dashboardEndpoints() []endpoint {
 }
 
 func (a *endpointServer) ownState(ctx context.Context) (now DashboardState, err error) {
-	if now.evidence, err = a.ownEvidence(ctx); err != nil {
+	now.evidence, err = a.ownEvidence(ctx)
+	if err != nil {
 		return now, err
 	}
 	if n := len(now.Status.Routes); n > shownRoutes {
 		now.Status.Routes, now.MoreRoutes = now.Status.Routes[:shownRoutes], n-shownRoutes
 	}
-	if now.Certificates, err = a.control.Certificates(ctx); err != nil {
+	now.Certificates, err = a.control.Certificates(ctx)
+	if err != nil {
 		return now, err
 	}
 	slices.SortStableFunc(now.Certificates, func(a, b api.Certificate) int { return validUntil(a).Compare(validUntil(b)) })
 	if n := len(now.Certificates); n > shownCertificates {
 		now.Certificates, now.MoreCertificates = now.Certificates[:shownCertificates], n-shownCertificates
 	}
-	if now.Backends, err = a.control.Backends(ctx); err != nil {
+	now.Backends, err = a.control.Backends(ctx)
+	if err != nil {
 		return now, err
 	}
-	if now.Traffic, err = a.control.Traffic(ctx); err != nil {
+	now.Traffic, err = a.control.Traffic(ctx)
+	if err != nil {
 		return now, err
 	}
 	now.Cache, err = a.control.Cache(ctx)
@@ -187,7 +191,8 @@ func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request,
 	for {
 		rc.SetWriteDeadline(deadline())
 		var points []Point
-		if points, position = a.control.Points(position); len(points) > 0 {
+		points, position = a.control.Points(position)
+		if len(points) > 0 {
 			send(w, "points", a.clusterPoints(r.Context(), points))
 		}
 		list, more := a.control.Events(after)

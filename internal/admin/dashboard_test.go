@@ -309,7 +309,8 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 	}
 
 	var commands []string
-	if b.Run("return [...document.querySelectorAll('#problems code')].map(e => e.textContent)", &commands); strings.Join(commands, "|") != "lbctl why backend shop/10.0.1.2:8080|lbctl config reload" {
+	b.Run("return [...document.querySelectorAll('#problems code')].map(e => e.textContent)", &commands)
+	if strings.Join(commands, "|") != "lbctl why backend shop/10.0.1.2:8080|lbctl config reload" {
 		t.Errorf("commands in the problems: %q", commands)
 	}
 
@@ -321,7 +322,8 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		t.Errorf("a hostile name became more than a text: title %q, %d elements", title, images)
 	}
 	var shown bool
-	if b.Run("return document.body.innerText.includes('<img src=x onerror=')", &shown); !shown {
+	b.Run("return document.body.innerText.includes('<img src=x onerror=')", &shown)
+	if !shown {
 		t.Error("the hostile name is not shown as it is")
 	}
 

@@ -149,7 +149,8 @@ func (a *endpointServer) route(c *call) error {
 	self, others := a.nodes()
 	if self == "" && node != "" && node != AllNodes {
 		s, err := a.control.Status(c.r.Context())
-		if self = s.Node; err != nil {
+		self = s.Node
+		if err != nil {
 			return err
 		}
 	}
@@ -230,7 +231,8 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 		})
 	}
 	own := a.execute(ctx, r)
-	if asking.Wait(); own.err() != nil {
+	asking.Wait()
+	if own.err() != nil {
 		return nil, nil, own.err()
 	}
 	answers := []answer[json.RawMessage]{{node: self, value: own.Body}}

@@ -55,7 +55,8 @@ func (*members) Roster() (all []api.Peer) {
 }
 
 func (m *members) Call(_ context.Context, peer, _ string, request []byte) ([]byte, error) {
-	if m.calls.Add(1); peer == "d" || peer == "b" && m.lose.Add(-1) >= 0 {
+	m.calls.Add(1)
+	if peer == "d" || peer == "b" && m.lose.Add(-1) >= 0 {
 		return nil, errors.New("node " + peer + " is unreachable")
 	}
 	return m.handlers[peer](request)

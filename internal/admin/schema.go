@@ -118,7 +118,8 @@ func Schema(name string, more map[string]any) (text []byte, ok bool) {
 	}
 	root := object{"type": "object", "properties": all}
 	if name != "" {
-		if root, ok = all[name].(object); !ok {
+		root, ok = all[name].(object)
+		if !ok {
 			return nil, false
 		}
 	}

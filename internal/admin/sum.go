@@ -256,7 +256,8 @@ func (b *Backend) add(o Backend, node string) {
 func sumExplanations(all []answer[BackendExplanation], _ []string) BackendExplanation {
 	sum := all[0].value
 	for _, a := range all[1:] {
-		if sum.Backend.add(a.value.Backend, a.node); a.value.Verdict != sum.Verdict {
+		sum.Backend.add(a.value.Backend, a.node)
+		if a.value.Verdict != sum.Verdict {
 			sum.Why = append(sum.Why, "on "+a.node+" it "+a.value.Verdict)
 		}
 	}
@@ -373,7 +374,8 @@ func sumPoints(all []answer[[]Point], _ []string) []Point {
 			for i, seconds := range sum.Latency {
 				p.Latency[i] = max(p.Latency[i], seconds)
 			}
-			if sum.Latency = p.Latency; p.HitRatio != nil { // the mean, because the nodes get equal shares of the requests
+			sum.Latency = p.Latency
+			if p.HitRatio != nil { // the mean, because the nodes get equal shares of the requests
 				cacheable[at]++
 				mean := cmp.Or(sum.HitRatio, p.HitRatio)
 				sum.HitRatio = new(*mean + (*p.HitRatio-*mean)/cacheable[at])

@@ -30,7 +30,8 @@ func (s StoreStatus) Voters() (alive, all int) {
 		if m.Learner {
 			continue
 		}
-		if all++; m.Alive {
+		all++
+		if m.Alive {
 			alive++
 		}
 	}

@@ -62,12 +62,14 @@ func List(directory string) ([]byte, error) {
 			continue
 		}
 		if !e.Type().IsRegular() && isDirectory(filepath.Join(directory, cert)) {
-			if cert, key = pairIn(directory, e.Name()); cert == "" {
+			cert, key = pairIn(directory, e.Name())
+			if cert == "" {
 				vacant = append(vacant, Name(e.Name())...)
 				continue
 			}
 		}
-		if count++; count > maxPairs {
+		count++
+		if count > maxPairs {
 			return nil, fmt.Errorf("it has more than %d certificates", maxPairs)
 		}
 		listing = appendPair(listing, cert, key)

@@ -161,7 +161,8 @@ func (e *edit) openList() error {
 		e.doc, n = doc, doc.find("pools", e.pool, "backends")
 	}
 	var ok bool
-	if e.list, ok = n.(*ast.SequenceNode); !ok {
+	e.list, ok = n.(*ast.SequenceNode)
+	if !ok {
 		return fmt.Errorf("the backends of pool %s are not a plain list: %w", e.pool, ErrByHand)
 	}
 	return nil

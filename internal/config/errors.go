@@ -70,7 +70,8 @@ func (e *Error) excerpt(line string) {
 	}
 	from, skip := 0, max(0, e.Column-1-excerptWidth)
 	for at := range line {
-		if from = at; e.before == skip {
+		from = at
+		if e.before == skip {
 			break
 		}
 		e.before++

@@ -418,7 +418,8 @@ func (r *fileReader) read(name string) {
 		return
 	}
 	text, err := r.o.Read(name)
-	if r.total += len(text); err == nil && r.total > maxFiles {
+	r.total += len(text)
+	if err == nil && r.total > maxFiles {
 		err = fmt.Errorf("the files of this configuration total more than %d bytes", maxFiles)
 	}
 	if err != nil {

@@ -40,7 +40,8 @@ func (p *parse) addPieces(into *Config, doc *document) {
 			}
 		}
 	}
-	if p.needsAll = p.needsAll || tokens > maxTokens; len(p.errs) > 0 {
+	p.needsAll = p.needsAll || tokens > maxTokens
+	if len(p.errs) > 0 {
 		return
 	}
 	if list := p.place(doc, p.places[&into.Pools].node); list != nil {
@@ -63,7 +64,8 @@ func (p *parse) place(doc *document, n ast.Node) (all []placedPiece) {
 		if i < len(list)-1 {
 			placed.digest = digestOf(one.text)
 		}
-		if placed.checkedPiece = p.known[placed.digest]; !one.omitted {
+		placed.checkedPiece = p.known[placed.digest]
+		if !one.omitted {
 			placed.checkedPiece = &checkedPiece{line: one.line, tokens: doc.tokensIn(one.line, one.line+strings.Count(one.text, "\n"))}
 		}
 		all = append(all, placed)
@@ -90,7 +92,8 @@ func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
 	into.Certificates = make([]CertificateFiles, len(list))
 	for i := range list {
 		to := &into.Certificates[i]
-		if p.pieces[to], *to = &list[i], list[i].certificate; list[i].shared {
+		p.pieces[to], *to = &list[i], list[i].certificate
+		if list[i].shared {
 			continue
 		}
 		from := &decoded[0]

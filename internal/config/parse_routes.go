@@ -51,7 +51,8 @@ func (v *validator) tooManyRoutes(f routeFile, room int) bool {
 		v.errorf(f.decoded[room], CodeRange, "", message, maxRoutes)
 	case f.list != nil && len(f.list.entries) > room:
 		doc, nodes, err := f.list.parse(room, room+1)
-		if v.unreadable = err; err == nil {
+		v.unreadable = err
+		if err == nil {
 			v.errorNode(Node{doc, nodes[0]}, CodeRange, "", message, maxRoutes)
 		}
 	default:

@@ -121,7 +121,8 @@ func TestRoutesInPiecesEqualThoseOfTheWholeDocument(t *testing.T) {
 				continue
 			}
 			o.Notes = &notes
-			if _, _ = Parse(text, o); notes.Error() != wantNotes.Error() {
+			_, _ = Parse(text, o)
+			if notes.Error() != wantNotes.Error() {
 				t.Fatalf("%s\ngot the notes\n%s\nwant\n%s", text, notes, wantNotes)
 			}
 			previous = c

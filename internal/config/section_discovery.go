@@ -166,7 +166,8 @@ func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, e
 	}
 	d, list := newDecoder(doc, p.places), field{key: "the file", low: "0", high: strconv.Itoa(MaxBackends)}
 	entries := d.items(doc.root, reflect.TypeFor[Backend](), list)
-	if d.checkLength(doc.root, len(entries), list); d.errs != nil {
+	d.checkLength(doc.root, len(entries), list)
+	if d.errs != nil {
 		return nil, nil, d.errs
 	}
 	v, seen := newValidator(p), map[string]bool{}
@@ -178,7 +179,8 @@ func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, e
 		d.at("*", entry, reflect.ValueOf(&b).Elem(), list.item(""))
 		p.errs, p.failed = d.errs, d.failed
 		v.distinctBackend(&Pool{}, &b, seen)
-		switch d.errs = p.errs; {
+		d.errs = p.errs
+		switch {
 		case len(d.errs) >= maxErrors: // further errors would not be recorded
 			return nil, nil, d.errs.sorted()
 		case len(d.errs) > before:

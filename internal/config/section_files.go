@@ -154,7 +154,8 @@ func (c *Config) SecretFiles() []string {
 
 // appendSecrets appends the values of all keys below v whose names end in _file, such as key_file and token_file.
 func appendSecrets(all []string, v reflect.Value) []string {
-	switch v = reflect.Indirect(v); v.Kind() {
+	v = reflect.Indirect(v)
+	switch v.Kind() {
 	case reflect.Slice:
 		for i := range v.Len() {
 			all = appendSecrets(all, v.Index(i))

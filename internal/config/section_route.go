@@ -233,7 +233,8 @@ func (t *RouteTimeout) Inherit(l *RouteTimeout) {
 	if t.DefaultTotal {
 		t.Total = l.Total
 	}
-	if t.Attempt = cmp.Or(t.Attempt, l.Attempt); t.Attempt >= t.Request {
+	t.Attempt = cmp.Or(t.Attempt, l.Attempt)
+	if t.Attempt >= t.Request {
 		t.Attempt = 0
 	}
 }

@@ -24,7 +24,8 @@ func (t *TrustedProxies) Networks(files map[string][]byte) (netlist.List, error)
 		if n.File != "" {
 			l, err = (&netlist.Files{Contents: files}).List(n.File)
 		}
-		if all = append(all, l...); err != nil {
+		all = append(all, l...)
+		if err != nil {
 			return nil, err
 		}
 	}

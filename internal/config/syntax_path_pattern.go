@@ -76,7 +76,8 @@ func impossible(re *syntax.Regexp) string {
 	case syntax.OpAlternate:
 		why := ""
 		for _, sub := range re.Sub {
-			if why = impossible(sub); why == "" {
+			why = impossible(sub)
+			if why == "" {
 				return ""
 			}
 		}

@@ -237,7 +237,8 @@ func (d *decoder) file(n ast.Node, f *File) {
 	if u.contents == nil {
 		return
 	}
-	if f.Content, f.Read = u.contents[name]; !f.Read {
+	f.Content, f.Read = u.contents[name]
+	if !f.Read {
 		d.errorf(n, CodePath, "", "file %q was not read", name)
 	}
 }

@@ -43,7 +43,8 @@ func (v *validator) all() {
 	v.trace(v.config.Trace)
 	v.acme()
 	v.listeners()
-	if v.routes(); v.unreadable != nil {
+	v.routes()
+	if v.unreadable != nil {
 		return
 	}
 	v.listenerTemplates()
@@ -92,7 +93,8 @@ func (v *validator) has(at any) bool { return v.places[at].node != nil }
 func (v *validator) accessLog(l *LogSettings) {
 	const hint = "write syslog, unix:PATH, udp://HOST:PORT or tcp://HOST:PORT"
 	var err error
-	switch l.Syslog, err = syslog.Parse(l.Access); {
+	l.Syslog, err = syslog.Parse(l.Access)
+	switch {
 	case err != nil:
 		v.errorf(&l.Access, CodePath, hint, "%v", err)
 	case l.Syslog.Network != "":

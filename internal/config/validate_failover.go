@@ -85,7 +85,8 @@ func (v *validator) fallbacks() {
 		}
 		chain := []*Pool{p}
 		for next := p; next.Fallback != "" && v.poolOf[next.Fallback] != nil; {
-			if next = v.poolOf[next.Fallback]; slices.Contains(chain, next) || len(chain) > maxFallbacks {
+			next = v.poolOf[next.Fallback]
+			if slices.Contains(chain, next) || len(chain) > maxFallbacks {
 				v.errorf(&p.Fallback, CodeFailover, "remove the fallback of the last pool",
 					"the fallbacks of pool %q form a cycle, or a chain of more than %d", p.Name, maxFallbacks)
 				break

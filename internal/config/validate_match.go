@@ -19,7 +19,8 @@ func (v *validator) match(m *Match) {
 	}
 	v.conditions(&m.Conditions)
 	for i := range m.Not {
-		if v.conditions(&m.Not[i]); m.Not[i].matchesAll() {
+		v.conditions(&m.Not[i])
+		if m.Not[i].matchesAll() {
 			v.errorf(&m.Not[i], CodeMatch, "remove not", "not has no conditions, so no request matches")
 		}
 	}
@@ -28,7 +29,8 @@ func (v *validator) match(m *Match) {
 // filterConditions checks when and unless.
 func (v *validator) filterConditions(f *FilterSpec) {
 	for m := range f.matches {
-		if v.match(m); m.matchesAll() && len(m.Listener)+len(m.Not) == 0 {
+		v.match(m)
+		if m.matchesAll() && len(m.Listener)+len(m.Not) == 0 {
 			v.errorf(m, CodeMatch, "write a condition, such as { path: /admin }", "every request meets this condition of %s", f.Name)
 		}
 	}
@@ -164,7 +166,8 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 
 func (l *Values) decodeNode(d *decoder, n ast.Node) {
 	if b, ok := n.(*ast.BoolNode); !ok {
-		if d.value(n, reflect.ValueOf((*[]string)(l)).Elem(), field{key: "a value"}); len(*l) == 0 && !d.failed[n] {
+		d.value(n, reflect.ValueOf((*[]string)(l)).Elem(), field{key: "a value"})
+		if len(*l) == 0 && !d.failed[n] {
 			d.errorf(n, CodeEmpty, "write false for a name that must be absent", "this list has no value")
 		}
 	} else if b.Value {

@@ -107,7 +107,8 @@ func (v *validator) hashKey(p *Pool) {
 		}
 	}
 	h := p.Hash
-	if h.Template = v.template(&h.Key, placeholder.Key, CodeHash, groups); h.Template != nil && !h.Template.Varies() {
+	h.Template = v.template(&h.Key, placeholder.Key, CodeHash, groups)
+	if h.Template != nil && !h.Template.Varies() {
 		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
 	}
 	h.Client = h.Client || h.Key == "{client}" // so that it also works for TCP connections
@@ -169,7 +170,8 @@ func (v *validator) hashRegex(h *HashKey) {
 		return
 	}
 	var err error
-	switch h.Pattern, err = regexp.Compile(h.Regex); {
+	h.Pattern, err = regexp.Compile(h.Regex)
+	switch {
 	case err != nil:
 		v.errorf(&h.Regex, CodeHash, "", "%v", err)
 	case h.Client:

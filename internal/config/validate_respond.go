@@ -43,7 +43,8 @@ func (v *validator) respond(route *Route) {
 }
 
 func (v *validator) respondText(r *Respond, route *Route) {
-	if r.Template = v.template(&r.Text, placeholder.PlainText, CodeRouteAnswer, placeholder.Groups(route.Match.Path)); r.Template == nil {
+	r.Template = v.template(&r.Text, placeholder.PlainText, CodeRouteAnswer, placeholder.Groups(route.Match.Path))
+	if r.Template == nil {
 		return
 	}
 	if r.hasType() {

@@ -95,7 +95,8 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 	for i := range filters {
 		f := &filters[i]
 		v.filterConditions(f)
-		if conditional += count(f.IsConditional()); f.IsConditional() && conditional == MaxConditional+1 {
+		conditional += count(f.IsConditional())
+		if f.IsConditional() && conditional == MaxConditional+1 {
 			v.errorNode(f.place, CodeRange, "divide the requests among several routes", "at most %d filters of a list can have conditions", MaxConditional)
 		}
 	}

@@ -19,7 +19,8 @@ func (v *validator) noteShadowed() {
 	for _, r := range v.config.Routes {
 		var by *Route
 		for _, path := range r.Match.Paths() {
-			if by = v.shadow(earlier, r, path); by == nil {
+			by = v.shadow(earlier, r, path)
+			if by == nil {
 				break
 			}
 		}
@@ -54,7 +55,8 @@ func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string)
 			found := -1
 			for key := range routeKeys(widerHosts(host), wider) {
 				same := earlier[key][:min(maxSameKey, len(earlier[key]))]
-				if found = slices.IndexFunc(same, covering); found >= 0 {
+				found = slices.IndexFunc(same, covering)
+				if found >= 0 {
 					by = same[found]
 					break
 				}

@@ -96,7 +96,8 @@ func (d *document) parse(source string, gaps []gap) *Error {
 func (d *document) checkKeys(tokens token.Tokens) *Error {
 	var nested nesting
 	for _, t := range tokens {
-		if nested.tooDeep(t); nested.keys > maxKeys {
+		nested.tooDeep(t)
+		if nested.keys > maxKeys {
 			return d.errorToken(t, CodeTooLarge, fmt.Sprintf("a mapping has more than %d keys", maxKeys), "")
 		}
 	}

@@ -26,7 +26,8 @@ func (d *document) checkFlat(tokens token.Tokens) *Error {
 			return d.errorAt(t.Position.Line, t.Position.Column, 1, CodeTooLarge, fmt.Sprintf("a key or value has more than %d bytes", maxFlatWord), "")
 		}
 		if t.Type == token.SequenceEntryType || t.Type == token.CollectEntryType {
-			if entries++; entries > maxFlatEntries {
+			entries++
+			if entries > maxFlatEntries {
 				return d.errorToken(t, CodeTooLarge, fmt.Sprintf("the list has more than %d backends", MaxBackends), "")
 			}
 		}

@@ -68,7 +68,8 @@ func shapeOf(t reflect.Type) *shape {
 			continue
 		}
 		f := field{key: key, name: sf.Name, index: sf.Index, by: sf.Tag.Get("by"), preset: sf.Tag.Get("default")}
-		if f.inner = sf.Type; f.inner.Kind() == reflect.Pointer {
+		f.inner = sf.Type
+		if f.inner.Kind() == reflect.Pointer {
 			f.inner = f.inner.Elem()
 		}
 		if one := sf.Tag.Get("one"); one != "" {

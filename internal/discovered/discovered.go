@@ -126,7 +126,8 @@ func withFound(key mergeKey, found []config.Backend) *config.Pool {
 		}
 	}
 	for _, b := range found {
-		if b.Found = true; b.Name == "" && (stop == nil || stop.Backup && !b.Backup) {
+		b.Found = true
+		if b.Name == "" && (stop == nil || stop.Backup && !b.Backup) {
 			add(b)
 		}
 	}

@@ -121,7 +121,8 @@ func (t Topic[T]) ReadCached(from Transport, c *Cache[T]) []Message[T] {
 			}
 		}
 		d := c.last[r.Member]
-		if m.Changed = !slices.EqualFunc(d.chunks, chunks, bytes.Equal); m.Changed {
+		m.Changed = !slices.EqualFunc(d.chunks, chunks, bytes.Equal)
+		if m.Changed {
 			var value T
 			err := t.decode(slices.Concat(chunks...), &value)
 			d = decoded[T]{slices.Clone(chunks), value, err == nil}

@@ -11,7 +11,8 @@ import (
 func Flags(root *cobra.Command) map[string]map[string]string {
 	flags := map[string]string{}
 	root.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		if flags["--"+f.Name] = f.Value.Type(); f.Shorthand != "" {
+		flags["--"+f.Name] = f.Value.Type()
+		if f.Shorthand != "" {
 			flags["-"+f.Shorthand] = f.Name
 		}
 	})

@@ -64,10 +64,12 @@ func resolveSafely(path string) (string, error) {
 		}
 		if info.Mode().Type() == fs.ModeSymlink {
 			to, err := os.Readlink(way)
-			if links++; err != nil || links > maxLinks {
+			links++
+			if err != nil || links > maxLinks {
 				return "", errors.Join(err, fmt.Errorf("%s: too many symbolic links", path))
 			}
-			if way = filepath.Dir(way); filepath.IsAbs(to) {
+			way = filepath.Dir(way)
+			if filepath.IsAbs(to) {
 				way = "/"
 			}
 			left = append(strings.Split(to, "/"), left...)

@@ -153,7 +153,8 @@ func (l *Ledger) Receive(g gossip.Transport) {
 			if received == nil {
 				received = gossip.ByMember(flowsTopic.ReadCached(g, &l.flows))
 			}
-			if r.keys = received[m.Member]; digestOf(r.keys) != r.Flows.Digest {
+			r.keys = received[m.Member]
+			if digestOf(r.keys) != r.Flows.Digest {
 				continue
 			}
 		}

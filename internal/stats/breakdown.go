@@ -101,7 +101,8 @@ func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
 			continue
 		}
 		if s.Name != Other {
-			if full = full || !b.makeRoom(limit, now); full {
+			full = full || !b.makeRoom(limit, now)
+			if full {
 				s.Name = Other
 			}
 		}

@@ -37,7 +37,8 @@ func TestTheBusiestNamesGetTheSeriesAndIdleOnesMakeRoom(t *testing.T) {
 		{time.Hour, []Series{requests("a", 2), requests("b", 1)}, "map[(other):10 a:2 b:7]"},
 	} {
 		now = now.Add(step.after)
-		if b = b.Plus(step.more, 2, now); fmt.Sprint(countsOf(b)) != step.want {
+		b = b.Plus(step.more, 2, now)
+		if fmt.Sprint(countsOf(b)) != step.want {
 			t.Fatalf("got %v, want %s", countsOf(b), step.want)
 		}
 	}

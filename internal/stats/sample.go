@@ -152,7 +152,8 @@ func (t *Timing) Total() (sum uint64) {
 func (t *Timing) Sample(name string, labels ...string) Sample {
 	h := Sample{Name: name, Labels: labels, Value: t.Sum}
 	for i, n := range t.Counts {
-		if h.Count += n; i < len(TimingBounds) {
+		h.Count += n
+		if i < len(TimingBounds) {
 			h.Buckets = append(h.Buckets, Bucket{Le: TimingBounds[i], N: h.Count})
 		}
 	}

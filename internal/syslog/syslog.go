@@ -89,7 +89,8 @@ type Sender struct {
 func (s *Sender) Send(lines []byte) (lost int, err error) {
 	if s.failure == nil || time.Since(s.failedAt) >= pause {
 		reused := s.conn != nil
-		if lines, s.failure = s.attempt(lines); s.failure != nil && reused && !errors.Is(s.failure, os.ErrDeadlineExceeded) {
+		lines, s.failure = s.attempt(lines)
+		if s.failure != nil && reused && !errors.Is(s.failure, os.ErrDeadlineExceeded) {
 			lines, s.failure = s.attempt(lines) // the server may have restarted
 		}
 		s.failedAt = time.Now()
@@ -128,7 +129,8 @@ const (
 func (s *Sender) write(header, lines []byte) (rest []byte, err error) {
 	s.framed = s.framed[:0]
 	for line := range bytes.Lines(lines) {
-		if s.framed = append(append(s.framed, header...), line...); !s.isStream {
+		s.framed = append(append(s.framed, header...), line...)
+		if !s.isStream {
 			if _, err := s.conn.Write(s.framed[:min(len(s.framed)-1, maxDatagram)]); err != nil {
 				return lines, err
 			}
@@ -148,7 +150,8 @@ func (s *Sender) write(header, lines []byte) (rest []byte, err error) {
 func (s *Sender) connect() (err error) {
 	if s.Network == "unix" {
 		s.isStream = false
-		if s.conn, err = net.DialTimeout("unixgram", s.Address, timeout); !errors.Is(err, syscall.EPROTOTYPE) {
+		s.conn, err = net.DialTimeout("unixgram", s.Address, timeout)
+		if !errors.Is(err, syscall.EPROTOTYPE) {
 			return err
 		}
 	}

@@ -76,7 +76,8 @@ func readAccepted(file string) (func(message string) bool, error) {
 	}
 	return func(message string) bool {
 		for line := range strings.Lines(string(text)) {
-			if line = strings.TrimSpace(line); line != "" && line[0] != '#' && strings.HasPrefix(message, line) {
+			line = strings.TrimSpace(line)
+			if line != "" && line[0] != '#' && strings.HasPrefix(message, line) {
 				return true
 			}
 		}

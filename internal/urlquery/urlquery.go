@@ -46,7 +46,8 @@ func (p Parameter) HasName(name string) (some, all bool) {
 	matched, padded := 0, false
 	for text := p.Name; text != ""; {
 		c, size := FirstByte(text)
-		switch text = text[size:]; {
+		text = text[size:]
+		switch {
 		case matched < len(name) && c == name[matched]:
 			matched++
 		case matched == 0 && c == ' ':
@@ -76,7 +77,8 @@ func DecodeIn(memory []byte, text string) string {
 
 // FirstByte returns the first decoded byte of a text, which must not be empty, and the length of its spelling.
 func FirstByte(text string) (c byte, size int) {
-	switch c = text[0]; {
+	c = text[0]
+	switch {
 	case c == '+':
 		return ' ', 1
 	case c == '%' && len(text) >= 3:

@@ -58,7 +58,8 @@ func (t *setup) issue(id string) (public string, request func(user int) error, e
 	for user := range signed {
 		token := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"iss": "https://id.example", "aud": "api", "sub": nameOf(user), "exp": time.Now().Add(time.Hour).Unix()})
 		token.Header["kid"] = id
-		if signed[user], err = token.SignedString(key); err != nil {
+		signed[user], err = token.SignedString(key)
+		if err != nil {
 			return "", nil, err
 		}
 	}

@@ -94,7 +94,8 @@ func (c *collector) missing() int {
 			raw, err := hex.DecodeString(id)
 			return err == nil && (bytes.Contains(c.received, []byte(id)) || bytes.Contains(c.received, raw))
 		})
-		if c.received = nil; len(c.expected) > 0 {
+		c.received = nil
+		if len(c.expected) > 0 {
 			return errors.New("spans are missing")
 		}
 		return nil

@@ -63,7 +63,8 @@ func (s *site) run(ctx context.Context, events []event, logs string) (err error)
 	if os.Geteuid() != 0 {
 		return errors.New("namespaces and XDP need root: sudo make e2e SUITE=applications")
 	}
-	if s.tools, err = install(ctx); err != nil {
+	s.tools, err = install(ctx)
+	if err != nil {
 		return err
 	}
 	s.LAN, err = lan.New("cirque-apps", "bin/lbd", "bin/lbctl")

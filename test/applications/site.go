@@ -37,10 +37,12 @@ type site struct {
 
 // start returns when the nodes serve the site.
 func (s *site) start(ctx context.Context) (err error) {
-	if s.client, err = s.Join("client", 100); err != nil {
+	s.client, err = s.Join("client", 100)
+	if err != nil {
 		return err
 	}
-	if s.servers, err = s.Join("servers", 101); err != nil {
+	s.servers, err = s.Join("servers", 101)
+	if err != nil {
 		return err
 	}
 	ca := certtest.New("applications")

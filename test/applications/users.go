@@ -64,7 +64,8 @@ func (s *site) startUsers(ctx context.Context) error {
 	// With CAP_SYS_NICE, Chromium would take the CPUs from the nodes.
 	c := s.inWork(s.client.Command("setpriv", "--bounding-set", "-sys_nice", "--inh-caps", "-sys_nice", "node", "users.js", s.Dir, s.psql))
 	c.ExtraFiles = []*os.File{w}
-	if u.process, err = rig.StartDaemon(c, filepath.Join(s.Dir, "users.log")); err != nil {
+	u.process, err = rig.StartDaemon(c, filepath.Join(s.Dir, "users.log"))
+	if err != nil {
 		return err
 	}
 	err = u.await(ctx)

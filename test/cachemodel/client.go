@@ -89,7 +89,8 @@ func (c *client) transfer(ctx context.Context, x *exchange, watchdog *time.Timer
 	}
 	req.Header = x.header
 	links := c.cluster.nodes[x.node].links[x.link]
-	if x.response, x.exposed, err = links[x.protocol].send(req); err != nil {
+	x.response, x.exposed, err = links[x.protocol].send(req)
+	if err != nil {
 		return err
 	}
 	defer x.response.Body.Close()

@@ -59,10 +59,12 @@ const linksPerNode = 4
 
 func startCluster(programs string, nodes int, backends []string) (_ *cluster, err error) {
 	c := new(cluster)
-	if c.programs, err = filepath.Abs(programs); err != nil {
+	c.programs, err = filepath.Abs(programs)
+	if err != nil {
 		return nil, err
 	}
-	if c.dir, err = os.MkdirTemp("", "cachemodel-"); err != nil {
+	c.dir, err = os.MkdirTemp("", "cachemodel-")
+	if err != nil {
 		return nil, err
 	}
 	if err := c.start(nodes, backends); err != nil {

@@ -28,7 +28,8 @@ func main() {
 	flag.DurationVar(&p.limit, "limit", 0, "time after which the run ends early (default: none)")
 	flag.DurationVar(&p.lag, "lag", 0, "time that a POST may take to reach the other nodes")
 	flag.Parse()
-	if p.programs = *programs; p.programs == "" {
+	p.programs = *programs
+	if p.programs == "" {
 		p.programs = "bin"
 	}
 	if p.operations < 1 || p.nodes < 1 || p.clients < 1 || p.upgrades < 0 || p.kills < 0 {

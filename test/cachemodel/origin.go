@@ -153,7 +153,8 @@ func (r *resource) evaluate(h, request http.Header, s stamp) (status, from, to i
 	length := r.length(s.version)
 	status, to = http.StatusOK, length
 	if !r.chunked && rangeApplies(request, h) {
-		if from, to = resolve(request.Get("Range"), length); from >= to {
+		from, to = resolve(request.Get("Range"), length)
+		if from >= to {
 			clear(h)
 			h.Set("Content-Range", fmt.Sprintf("bytes */%d", length))
 			return http.StatusRequestedRangeNotSatisfiable, 0, 0

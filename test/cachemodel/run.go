@@ -51,7 +51,8 @@ func (p plan) execute(out io.Writer) (violations int, err error) {
 		return 0, err
 	}
 	defer closeBackends()
-	if r.cluster, err = startCluster(p.programs, p.nodes, backends); err != nil {
+	r.cluster, err = startCluster(p.programs, p.nodes, backends)
+	if err != nil {
 		return 0, err
 	}
 	defer r.cluster.stop()
@@ -140,7 +141,8 @@ func (r *run) report(kind violationKind, activity, details string) {
 	defer r.mu.Unlock()
 	name := fmt.Sprintf("%s (%s)", kind, activity)
 	r.total++
-	if r.violations[name]++; r.violations[name] <= printedPerKind {
+	r.violations[name]++
+	if r.violations[name] <= printedPerKind {
 		fmt.Fprintf(r.out, "VIOLATION %s, seed %d: %s\n", name, r.seed, details)
 	}
 }

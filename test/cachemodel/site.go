@@ -224,7 +224,8 @@ func parseStamp(text string) (s stamp, err error) {
 	for _, field := range [...]*int64{&s.resource, &s.version, &s.user, &s.variant, &s.nonce} {
 		var part string
 		part, text, _ = strings.Cut(text, "-")
-		if *field, err = strconv.ParseInt(strings.TrimLeft(part, "rvuln"), 10, 64); err != nil {
+		*field, err = strconv.ParseInt(strings.TrimLeft(part, "rvuln"), 10, 64)
+		if err != nil {
 			return stamp{}, err
 		}
 	}

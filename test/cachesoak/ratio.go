@@ -84,7 +84,8 @@ func (r *replay) run(proxy rig.Proxy, trace []int, upgrades, kills int) (hits fl
 		return 0, err
 	}
 	defer origin.Close()
-	if r.cache, err = proxy.Start(origin.Addr, "{memory}", fmt.Sprint(ratioMemory)); err != nil {
+	r.cache, err = proxy.Start(origin.Addr, "{memory}", fmt.Sprint(ratioMemory))
+	if err != nil {
 		return 0, err
 	}
 	defer r.cache.Stop()

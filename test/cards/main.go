@@ -82,7 +82,8 @@ func prove(only []string) error {
 	}
 	checks, failed := 0, 0
 	report := func(name, sentence string, err error) {
-		if checks++; err != nil {
+		checks++
+		if err != nil {
 			failed++
 			fmt.Printf("FAILED %-17s %s: %v\n", name, sentence, err)
 		} else {

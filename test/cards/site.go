@@ -36,10 +36,12 @@ type site struct {
 
 func newSite() (s *site, err error) {
 	s = new(site)
-	if s.LAN, err = lan.New("cards", "bin/lbd", "bin/lbctl"); err != nil {
+	s.LAN, err = lan.New("cards", "bin/lbd", "bin/lbctl")
+	if err != nil {
 		return nil, err
 	}
-	if s.backend, err = s.Network.Namespace("backend"); err != nil {
+	s.backend, err = s.Network.Namespace("backend")
+	if err != nil {
 		return nil, err
 	}
 	for card := backendCard; card < fixedGRO; card++ {
@@ -141,7 +143,8 @@ func (n *node) inlet() string {
 
 // connect gives the node its card, and connects that to the switch.
 func (n *node) connect() (err error) {
-	if n.ns, err = n.site.Network.Namespace(n.name); err != nil {
+	n.ns, err = n.site.Network.Namespace(n.name)
+	if err != nil {
 		return err
 	}
 	n.Host = n.ns

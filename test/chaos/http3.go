@@ -50,10 +50,12 @@ func (l *load) askH3(t *tally, c *rig.QUICConn, requests int, pace time.Duration
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		res, err := c.RoundTrip(x.request(ctx))
 		err = x.check(res, err)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return err
 		}
-		if *last = (success{began, res.Header.Get("X-Peer")}); began.After(move) {
+		*last = (success{began, res.Header.Get("X-Peer")})
+		if began.After(move) {
 			move = began.Add(moveEvery)
 			if err := c.Socket.Move(); err != nil {
 				return err

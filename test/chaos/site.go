@@ -38,14 +38,17 @@ func newPlace() (*place, error) {
 	if err := os.Chmod(dir, 0o755); err != nil { // for workers without privileges
 		return nil, err
 	}
-	if p.backend, err = rig.HTTPOrigin(newBackend()); err != nil {
+	p.backend, err = rig.HTTPOrigin(newBackend())
+	if err != nil {
 		return nil, err
 	}
-	if p.echo, err = rig.TCPOrigin(serveEcho); err != nil {
+	p.echo, err = rig.TCPOrigin(serveEcho)
+	if err != nil {
 		return nil, err
 	}
 	for _, port := range []*int{&p.at.web, &p.at.tls, &p.at.raw} {
-		if *port, err = porttest.Select(); err != nil {
+		*port, err = porttest.Select()
+		if err != nil {
 			return nil, err
 		}
 	}

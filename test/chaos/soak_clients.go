@@ -214,7 +214,8 @@ func unusual(route string) exchange {
 func pick[T comparable](percents map[T]int) (key T) {
 	n := rand.IntN(100)
 	for key = range percents {
-		if n -= percents[key]; n < 0 {
+		n -= percents[key]
+		if n < 0 {
 			break
 		}
 	}

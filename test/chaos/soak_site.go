@@ -50,7 +50,8 @@ type node struct {
 // start builds the site, and returns when it serves with a certificate of the CA. After an error, the caller closes it.
 func (s *soakSite) start(lbd, deb string, quarter time.Duration) (err error) {
 	s.quarter = quarter
-	if s.LAN, err = lan.New("soak", lbd, filepath.Join(filepath.Dir(lbd), "lbctl")); err != nil {
+	s.LAN, err = lan.New("soak", lbd, filepath.Join(filepath.Dir(lbd), "lbctl"))
+	if err != nil {
 		return err
 	}
 	if err := s.addRouter(); err != nil {
@@ -79,7 +80,8 @@ func (s *soakSite) addRouter() error {
 	if err != nil {
 		return err
 	}
-	if s.visitor, err = s.Network.Namespace("visitor"); err != nil {
+	s.visitor, err = s.Network.Namespace("visitor")
+	if err != nil {
 		return err
 	}
 	end := func(in *l4test.Namespace, name, address string) l4test.End {
@@ -250,7 +252,8 @@ var sicknesses = []string{failsHalf, isSlow, hangs, crashes}
 func (s *soakSite) addBackend(host int) (err error) {
 	b, name := &backend{address: fmt.Sprint("10.88.0.", host), weight: 1}, fmt.Sprint("backend-", host)
 	s.backends = append(s.backends, b)
-	if b.host, err = s.join(name, host); err != nil {
+	b.host, err = s.join(name, host)
+	if err != nil {
 		return err
 	}
 	return errors.Join(b.serveCalm(), b.serveFaulty(), b.serveEcho(), b.echoDatagrams(b.address),

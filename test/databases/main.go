@@ -67,7 +67,8 @@ func isolate(ctx context.Context) (err error) {
 		}
 	}
 	if *psql == "" && strings.Contains("postgres", *only) {
-		if *psql, err = rig.Debian("trixie", "postgresql-client-17", "psql"); err != nil {
+		*psql, err = rig.Debian("trixie", "postgresql-client-17", "psql")
+		if err != nil {
 			return err
 		}
 	}
@@ -87,7 +88,8 @@ func run(ctx context.Context) error {
 		fmt.Println(recipe.name)
 		s := newSite(ctx)
 		recipe.run(s)
-		if s.close(); s.err != nil {
+		s.close()
+		if s.err != nil {
 			return fmt.Errorf("%s: %w; the logs are in %s", recipe.name, s.err, s.dir)
 		}
 		passed += s.passed

@@ -135,12 +135,14 @@ func (s *site) startLBD(config string) (port string) {
 // startNode runs a new lbd, and returns when it lists its backends.
 func (s *site) startNode(config string) *rig.Node {
 	binary, err := filepath.Abs("bin/lbd") // scripts run in another directory
-	if s.err = cmp.Or(s.err, err); s.err != nil {
+	s.err = cmp.Or(s.err, err)
+	if s.err != nil {
 		return nil
 	}
 	n := rig.NewNode(binary, filepath.Join(s.dir, fmt.Sprint("lbd", len(s.nodes))))
 	settings := fmt.Sprintf("node: { data_dir: %s/data, run_dir: %[1]s/run }\nfastpath: { mode: off }\n", n.Dir)
-	if s.err = errors.Join(n.Configure(settings+config), n.Start()); s.err != nil {
+	s.err = errors.Join(n.Configure(settings+config), n.Start())
+	if s.err != nil {
 		return nil
 	}
 	s.nodes = append(s.nodes, n)

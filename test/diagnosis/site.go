@@ -48,7 +48,8 @@ func backendAt(i int) string { return fmt.Sprintf("10.88.0.%d:%d", backendHost, 
 // newSite connects the hosts. After an error, the caller closes the part that exists.
 func newSite(lbd string) (s *site, err error) {
 	s = new(site)
-	if s.LAN, err = lan.New("diagnosis", lbd, filepath.Join(filepath.Dir(lbd), "lbctl")); err != nil {
+	s.LAN, err = lan.New("diagnosis", lbd, filepath.Join(filepath.Dir(lbd), "lbctl"))
+	if err != nil {
 		return s, err
 	}
 	for i, name := range lan.Nodes {
@@ -56,10 +57,12 @@ func newSite(lbd string) (s *site, err error) {
 			return s, err
 		}
 	}
-	if s.visitor, err = s.Join("visitor", visitorHost); err != nil {
+	s.visitor, err = s.Join("visitor", visitorHost)
+	if err != nil {
 		return s, err
 	}
-	if s.servers, err = s.Join("servers", backendHost); err != nil {
+	s.servers, err = s.Join("servers", backendHost)
+	if err != nil {
 		return s, err
 	}
 	disk := filepath.Join(s.involved().Dir, "data")

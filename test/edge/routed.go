@@ -57,7 +57,8 @@ func (s *site) proveRouter(ctx context.Context, router string, bfd bool) (err er
 	defer packets.socket.Close()
 	t := &trial{s, startLoad(s.client, s.vip, nil), packets}
 	defer func() {
-		if t.load.close(); err != nil {
+		t.load.close()
+		if err != nil {
 			err = errors.Join(err, os.WriteFile(filepath.Join(s.Dir, "lost.log"), t.log, 0o644))
 		}
 	}()

@@ -95,11 +95,13 @@ func (s *site) route(name string) (err error) {
 		return fmt.Errorf("no router %q: use bird or frr", name)
 	}
 	r := &router{name: name, protocol: programs.protocol}
-	if r.Namespace, err = s.Join("router", 254); err != nil {
+	r.Namespace, err = s.Join("router", 254)
+	if err != nil {
 		return err
 	}
 	s.router, s.vip, s.origin = r, routedVIP, routedOrigin
-	if s.client, err = s.Network.Namespace("client"); err != nil {
+	s.client, err = s.Network.Namespace("client")
+	if err != nil {
 		return err
 	}
 	end := func(in *l4test.Namespace, name, address string) l4test.End {

@@ -82,7 +82,8 @@ func (s *site) build(router string) (err error) {
 	}
 	for i, name := range lan.Nodes {
 		n := &node{name: name}
-		if n.Namespace, err = s.Join(n.name, i+1); err != nil {
+		n.Namespace, err = s.Join(n.name, i+1)
+		if err != nil {
 			return err
 		}
 		if router != "" {

@@ -68,7 +68,8 @@ func (c *client) record(began time.Time, err error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.failed++; c.failed == 1 || began.Before(c.first) {
+	c.failed++
+	if c.failed == 1 || began.Before(c.first) {
 		c.first, c.cause = began, fmt.Errorf("at %s: %w", began.Format("15:04:05.000"), err)
 	}
 	if began.After(c.last) {

@@ -90,7 +90,8 @@ func (s *site) buildNetworks() (*http.Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.client, err = s.Network.Namespace("client"); err != nil {
+	s.client, err = s.Network.Namespace("client")
+	if err != nil {
 		return nil, err
 	}
 	host, err := s.Network.Namespace("origin")

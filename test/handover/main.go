@@ -67,7 +67,8 @@ func run(o options, only string) error {
 		return err
 	}
 	if o.other == "" && o.proxy == "lbd" && !o.reload && o.upgrades > 0 {
-		if o.other, err = buildOther(); err != nil {
+		o.other, err = buildOther()
+		if err != nil {
 			return err
 		}
 	}

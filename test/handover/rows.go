@@ -55,7 +55,8 @@ func lingeringRows() []row {
 func requestRows() []row {
 	requests := func(name string, c client, interval time.Duration) row {
 		r := row{name: name, client: c, listener: "https", route: "named", verb: verbRequests, interval: interval}
-		if r.identified = strings.HasSuffix(name, "-certificate"); r.identified {
+		r.identified = strings.HasSuffix(name, "-certificate")
+		if r.identified {
 			r.listener = "mutual"
 		}
 		r.reconnects = strings.HasSuffix(name, "-new-connections")

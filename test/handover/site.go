@@ -43,7 +43,8 @@ func (s *site) file(name string) string { return filepath.Join(s.dir, name) }
 
 func (s *site) start(e *experiment) (err error) {
 	s.options, s.authority = e.options, certtest.New("handover")
-	if s.dir, err = os.MkdirTemp("", "handover-"); err != nil {
+	s.dir, err = os.MkdirTemp("", "handover-")
+	if err != nil {
 		return err
 	}
 	server := s.authority.Issue(24*time.Hour, serverName, serverName, "127.0.0.1")
@@ -67,7 +68,8 @@ func (s *site) start(e *experiment) (err error) {
 		return err
 	}
 	p.Log = s.file("proxy.log")
-	if s.proxy, err = p.Start("", append(pairs, "{files}", s.dir)...); err != nil {
+	s.proxy, err = p.Start("", append(pairs, "{files}", s.dir)...)
+	if err != nil {
 		return fmt.Errorf("%w\n%s", err, rig.LogTail(p.Log))
 	}
 	s.listeners["http"] = s.proxy.Addr

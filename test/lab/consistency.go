@@ -80,7 +80,8 @@ type row struct {
 
 // consistency prints the table.
 func (l *lab) consistency(ctx context.Context, f flags) error {
-	if l.short = f.short; !l.short {
+	l.short = f.short
+	if !l.short {
 		if err := rig.Install(l.path("lbd.other"), f.other); err != nil {
 			return fmt.Errorf("copy the daemon with another layout (make e2e SUITE=consistency builds it): %w", err)
 		}

@@ -175,7 +175,8 @@ func TestAConnectionThatIsAskedToGoHasMoved(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
-		if asked++; asked == 2 {
+		asked++
+		if asked == 2 {
 			w.Header().Set("Connection", "close")
 		}
 		io.WriteString(w, r.URL.String())

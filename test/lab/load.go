@@ -356,7 +356,8 @@ func (l *load) runKeep(ctx context.Context) {
 			if !l.idle(f) {
 				break
 			}
-			if res = l.ask(f, f.whoami(), false); res == nil {
+			res = l.ask(f, f.whoami(), false)
+			if res == nil {
 				break
 			}
 		}

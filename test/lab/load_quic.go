@@ -32,7 +32,8 @@ func (l *load) runQUIC(ctx context.Context, client int, o order) {
 	for pause(ctx, rand.N(think)); ctx.Err() == nil; pause(ctx, rand.N(think)) {
 		f, life := &flow{kind: http3, opened: time.Now()}, l.life.Load()
 		var err error
-		if f.quic, err = rig.DialQUIC(ctx, quicOf(l.target), time.Duration(l.connect.Load()), client%2 == 0); err != nil {
+		f.quic, err = rig.DialQUIC(ctx, quicOf(l.target), time.Duration(l.connect.Load()), client%2 == 0)
+		if err != nil {
 			l.fail(f, "connect", err)
 			continue
 		}

@@ -53,7 +53,8 @@ func (l *lab) startPeers(ctx context.Context) error {
 		return fmt.Errorf("unknown proxy %q: use lbd, nginx or haproxy", l.proxy)
 	}
 	var err error
-	if p.program, err = rig.HTTP3(l.proxy, l.processes(), l.certificate); err != nil {
+	p.program, err = rig.HTTP3(l.proxy, l.processes(), l.certificate)
+	if err != nil {
 		return err
 	}
 	config := strings.NewReplacer(

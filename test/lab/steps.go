@@ -292,7 +292,8 @@ func (l *lab) upgradeTo(ctx context.Context, m machine, binary string, broken bo
 	var after []int
 	settled := l.until(ctx, settleTime, "the workers are ready", func() error {
 		s, err := l.node(m).Status() // from the new supervisor, which adopts the workers
-		if after = s.ReadyPIDs(); err == nil && len(s.ReadyWorkers()) != l.processes() {
+		after = s.ReadyPIDs()
+		if err == nil && len(s.ReadyWorkers()) != l.processes() {
 			err = fmt.Errorf("workers: %+v", s.Workers)
 		}
 		return err

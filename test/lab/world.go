@@ -206,7 +206,8 @@ func (w *world) ip(m machine, line string, a ...any) error {
 
 func (w *world) makeNamespaces() (err error) {
 	for _, m := range w.Machines {
-		if w.hosts[m.Name], err = w.network.Namespace(m.Name); err != nil {
+		w.hosts[m.Name], err = w.network.Namespace(m.Name)
+		if err != nil {
 			return err
 		}
 	}

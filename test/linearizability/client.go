@@ -112,7 +112,8 @@ func (c *client) write(match string) operation {
 	}
 	op, code := c.execute(op, text, &applied, args...)
 	op.Unexpected = !expected(code)
-	if op.Outcome = outcomeOf(code, op.Error); op.Outcome == done {
+	op.Outcome = outcomeOf(code, op.Error)
+	if op.Outcome == done {
 		op.Generation, op.Changed = number(applied.Generation), applied.Changed
 	}
 	c.history.record(op)

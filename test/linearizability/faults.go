@@ -271,7 +271,8 @@ func (m *nemesis) replace(n *host, change func() error) error {
 	if change != nil {
 		err = errors.Join(err, change())
 	}
-	if m.hold(); err == nil {
+	m.hold()
+	if err == nil {
 		err = m.recoverFrom(n)
 	}
 	return errors.Join(err, m.powerOn(n))

@@ -107,7 +107,8 @@ func check(all []operation) result {
 		DescribeOperation: func(op, _ any) string { return op.(operation).String() },
 	}}
 	operations := relevant(all)
-	if r.verdict = porcupine.CheckOperationsTimeout(r.model, operations, checkTime); r.verdict == porcupine.Illegal {
+	r.verdict = porcupine.CheckOperationsTimeout(r.model, operations, checkTime)
+	if r.verdict == porcupine.Illegal {
 		_, r.info = porcupine.CheckOperationsVerbose(r.model, operations, checkTime)
 		r.stuck = firstMissing(operations, r.info)
 	}

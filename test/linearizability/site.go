@@ -64,7 +64,8 @@ func objects(backends []string) string {
 func newSite(o options) (s *site, err error) {
 	respond := func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, response) }
 	s = &site{server: &http.Server{Handler: http.HandlerFunc(respond)}}
-	if s.LAN, err = lan.New("cirque-linear", filepath.Join(o.bin, "lbd"), filepath.Join(o.bin, "lbctl")); err != nil {
+	s.LAN, err = lan.New("cirque-linear", filepath.Join(o.bin, "lbd"), filepath.Join(o.bin, "lbctl"))
+	if err != nil {
 		return s, err
 	}
 	if err := s.addOrigin(); err != nil {
@@ -72,12 +73,14 @@ func newSite(o options) (s *site, err error) {
 	}
 	store := ""
 	if o.etcd {
-		if s.etcd, err = s.addHosts("etcd", 20, etcdMembers); err != nil {
+		s.etcd, err = s.addHosts("etcd", 20, etcdMembers)
+		if err != nil {
 			return s, err
 		}
 		store = ", store: { url: [" + list(s.etcd, `"http://%[2]s:2379"`) + "] }"
 	}
-	if s.nodes, err = s.addHosts("n", 0, o.nodes); err != nil {
+	s.nodes, err = s.addHosts("n", 0, o.nodes)
+	if err != nil {
 		return s, err
 	}
 	err = os.WriteFile(filepath.Join(s.Dir, "key"), []byte(cluster.NewKey().String()+"\n"), 0o600)
@@ -98,7 +101,8 @@ func list(hosts []*host, format string) string {
 }
 
 func (s *site) addOrigin() (err error) {
-	if s.origin, err = s.Join("origin", originHost); err != nil {
+	s.origin, err = s.Join("origin", originHost)
+	if err != nil {
 		return err
 	}
 	return errors.Join(lan.Command(s.origin, "ip", "route add local %s dev lo", originNetwork), s.origin.Do(func() error {
@@ -114,11 +118,13 @@ func (s *site) addHosts(prefix string, offset, count int) (all []*host, err erro
 	for i := 1; i <= count; i++ {
 		h := &host{name: fmt.Sprint(prefix, i), address: fmt.Sprint("10.88.0.", offset+i)}
 		h.dir = filepath.Join(s.Dir, h.name)
-		if h.Namespace, err = s.Join(h.name, offset+i); err != nil {
+		h.Namespace, err = s.Join(h.name, offset+i)
+		if err != nil {
 			return nil, err
 		}
 		err = errors.Join(os.Mkdir(h.dir, 0o755), lan.Command(h.Namespace, "ip", "route add %s via 10.88.0.%d", originNetwork, originHost))
-		if all = append(all, h); err != nil {
+		all = append(all, h)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -34,7 +34,8 @@ func (t *traffic) run(ctx context.Context, s *site, n *host, h *history) {
 		if n.life.Load() != life {
 			continue
 		}
-		if t.sent.Add(1); err != nil && t.failed.Add(1) <= 10 {
+		t.sent.Add(1)
+		if err != nil && t.failed.Add(1) <= 10 {
 			h.printf("a request to %s failed: %v", n.name, err)
 		}
 	}

@@ -114,7 +114,8 @@ func (l *load) watchARP(from *l4test.Namespace, vip string) {
 			if len(macs) > 1 || len(macs) == 0 && missed {
 				l.count(nil, &l.failed, fmt.Errorf("%d MAC addresses reply to ARP: %s", len(macs), out))
 			}
-			if missed = len(macs) == 0; missed {
+			missed = len(macs) == 0
+			if missed {
 				l.count(&l.unanswered, nil, nil)
 			}
 			time.Sleep(100 * time.Millisecond)
@@ -130,7 +131,8 @@ func (l *load) count(total, bad *int, err error) {
 		*total++
 	}
 	if err != nil {
-		if *bad++; len(l.errs) < 10 {
+		*bad++
+		if len(l.errs) < 10 {
 			l.errs = append(l.errs, fmt.Errorf("%s: %w", time.Now().Format(time.TimeOnly), err))
 		}
 	}
@@ -147,7 +149,8 @@ func (l *load) runRequests(t target, keep bool) {
 			l.count(&l.repeated, nil, nil)
 			err = c.request(t, keep)
 		}
-		if l.count(&l.requests, &l.failed, err); err == nil {
+		l.count(&l.requests, &l.failed, err)
+		if err == nil {
 			l.mu.Lock()
 			l.gap, last = max(l.gap, time.Since(last)), time.Now()
 			l.mu.Unlock()
@@ -199,7 +202,8 @@ func (c *connection) request(t target, keep bool) error {
 	if err == nil {
 		_, err = io.Copy(io.Discard, r.Body)
 	}
-	if c.requests++; err != nil || !keep || r.Close || c.requests == reuses {
+	c.requests++
+	if err != nil || !keep || r.Close || c.requests == reuses {
 		c.close()
 	}
 	return err

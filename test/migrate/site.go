@@ -38,7 +38,8 @@ type site struct {
 
 func newSite(ctx context.Context, name string) *site {
 	s := &site{ctx: ctx, name: name}
-	if s.lan, s.err = lan.New("mig"+name[:1], "bin/lbd", "bin/lbctl"); s.err != nil {
+	s.lan, s.err = lan.New("mig"+name[:1], "bin/lbd", "bin/lbctl")
+	if s.err != nil {
 		return s
 	}
 	client, err1 := s.lan.Join("client", 200)
@@ -85,7 +86,8 @@ func (s *site) measure(direction string, targets []target, steps func(*load)) {
 	steps(l)
 	row, err := l.end()
 	fmt.Printf("| %s | %s |\n", direction, row)
-	if s.err = errors.Join(s.err, err); s.err != nil {
+	s.err = errors.Join(s.err, err)
+	if s.err != nil {
 		s.err = fmt.Errorf("%s: %w", direction, s.err)
 	}
 }
@@ -108,13 +110,15 @@ func (s *site) host(name string, address int) *host {
 	if s.err != nil {
 		return h
 	}
-	if h.Namespace, s.err = s.lan.Join(name, address); s.err != nil {
+	h.Namespace, s.err = s.lan.Join(name, address)
+	if s.err != nil {
 		return h
 	}
 	c := h.Command("unshare", "--mount", "--uts", "sh", "-c", boot, "boot", name, filepath.Join(s.lan.Dir, name))
 	c.Stderr = os.Stderr
 	out, err := c.StdoutPipe()
-	if s.err = errors.Join(err, c.Start()); s.err != nil {
+	s.err = errors.Join(err, c.Start())
+	if s.err != nil {
 		return h
 	}
 	h.pid = c.Process.Pid // it ends with the LAN

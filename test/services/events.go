@@ -35,7 +35,8 @@ func (s *site) randomEvent() event {
 		}},
 	}
 	for n := s.IntN(100); ; events = events[1:] {
-		if n -= events[0].weight; n < 0 {
+		n -= events[0].weight
+		if n < 0 {
 			return events[0]
 		}
 	}

@@ -85,7 +85,8 @@ func (f *flows) judge(one flow, err error) {
 	case udp && one.keys != "forward: nat" && errors.Is(err, errMoved) && f.applied(paths, one):
 		c.byPaths++
 	default:
-		if c.lost++; c.lost <= 10 {
+		c.lost++
+		if c.lost <= 10 {
 			fmt.Printf("%s, in %s: lost a flow of %s from %s to %s, last heard at %s: %v\n",
 				time.Now().Format(time.TimeOnly), f.event, one.name, one.source, one.backend, one.heard.Format(time.TimeOnly), err)
 		}
@@ -123,7 +124,8 @@ func (f *flows) run(ctx context.Context, from *l4test.Namespace, client int, one
 		}
 		one.heard = began
 		f.mu.Lock()
-		if f.heard[client] = began; isNew {
+		f.heard[client] = began
+		if isNew {
 			f.counts[one.name].opened++
 		}
 		f.mu.Unlock()

@@ -62,7 +62,8 @@ func (s *site) prove(ctx context.Context, events int, quiet time.Duration) error
 		if err := e.do(ctx); err != nil {
 			return fmt.Errorf("event %d (%s): %w", i, e.name, err)
 		}
-		if pause(ctx, time.Duration(s.IntN(1500))*time.Millisecond); i%50 == 0 {
+		pause(ctx, time.Duration(s.IntN(1500))*time.Millisecond)
+		if i%50 == 0 {
 			fmt.Printf("%d events, %d flows lost\n", i, s.flows.lost())
 		}
 	}

@@ -69,7 +69,8 @@ func hostAddress6(host int) netip.Addr { return netip.MustParseAddr(fmt.Sprint("
 // newSite connects the hosts. After an error, the caller closes the part that exists.
 func newSite(lbd string, random *rand.Rand) (s *site, err error) {
 	s = &site{Rand: random}
-	if s.LAN, err = lan.New("services", lbd, filepath.Join(filepath.Dir(lbd), "lbctl")); err != nil {
+	s.LAN, err = lan.New("services", lbd, filepath.Join(filepath.Dir(lbd), "lbctl"))
+	if err != nil {
 		return s, err
 	}
 	if err := s.connectVisitor(); err != nil {
@@ -91,10 +92,12 @@ func newSite(lbd string, random *rand.Rand) (s *site, err error) {
 }
 
 func (s *site) connectVisitor() (err error) {
-	if s.router, err = s.Join("router", routerHost); err != nil {
+	s.router, err = s.Join("router", routerHost)
+	if err != nil {
 		return err
 	}
-	if s.visitor, err = s.Network.Namespace("visitor"); err != nil {
+	s.visitor, err = s.Network.Namespace("visitor")
+	if err != nil {
 		return err
 	}
 	near := []netip.Prefix{netip.MustParsePrefix("10.9.0.1/24"), netip.MustParsePrefix("2001:db8:1::1/64")}

@@ -229,7 +229,8 @@ func (r trial) send(p probe) result {
 	}
 	if p.scheme == "https" {
 		secure := tls.Client(c, r.clientTLS(p))
-		if c = secure; secure.Handshake() != nil {
+		c = secure
+		if secure.Handshake() != nil {
 			return result{"status": "closed"}
 		} else if p.options["@alpn"] != "" {
 			return result{"status": cmp.Or(secure.ConnectionState().NegotiatedProtocol, "http/1.1")}
@@ -252,7 +253,8 @@ func (r trial) send(p probe) result {
 		} else if err != nil {
 			return result{"status": "cut"}
 		}
-		if got["wire"] = wire.String(); p.options["@idle"] == "" {
+		got["wire"] = wire.String()
+		if p.options["@idle"] == "" {
 			return got
 		}
 	}

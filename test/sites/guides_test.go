@@ -78,7 +78,8 @@ func TestEachRowOfTheGuidesHasACaseWithItsCode(t *testing.T) {
 				for title, text := range map[string]string{"peer": c.text(g.peer, "peer"), "Cirque": own, "instead": own, "write": own, "word by word": c.sections["careless"]} {
 					texts[first][title] += text
 				}
-				if omitted[first] += use.omits; c.sections["peer"] == "" {
+				omitted[first] += use.omits
+				if c.sections["peer"] == "" {
 					omitted[first] = first + rowNamed(t, rows, first).cells["Cirque"] + rowNamed(t, rows, first).cells["instead"]
 				} else if use.probes == 0 {
 					t.Errorf("%s: the row %s has no request", c.name, first)

@@ -107,7 +107,8 @@ func (l *lab) compare(ctx context.Context, s site) (verdict, error) {
 		if err == nil {
 			results[i], err = l.through(ctx, []proxy{s.peer, lbd, lbd}[i], config, b, requests)
 		}
-		if b.close(); err != nil {
+		b.close()
+		if err != nil {
 			return verdict{}, err
 		}
 	}

@@ -69,7 +69,8 @@ func TestEachSiteIsValidWithoutNotes(t *testing.T) {
 		}
 		contents, unread := c.ReadFiles(files)
 		bypasses, err := l7proxy.Bypasses(c, contents, filter.All)
-		if notes = append(notes, bypasses...); unread != nil || err != nil || len(notes) > 0 {
+		notes = append(notes, bypasses...)
+		if unread != nil || err != nil || len(notes) > 0 {
 			t.Errorf("%s: %v\n%v", name, errors.Join(unread, err), notes)
 		}
 	}
@@ -92,7 +93,8 @@ func TestTheTableAgreesWithTheFiles(t *testing.T) {
 			differing++
 		}
 	}
-	if slices.Sort(listed); !slices.Equal(listed, exampleNames(t)) {
+	slices.Sort(listed)
+	if !slices.Equal(listed, exampleNames(t)) {
 		t.Errorf("the table has %v, and the directory %v", listed, exampleNames(t))
 	}
 	_, rest, _ := strings.Cut(page, "\n## Sites that cannot move\n")

@@ -181,7 +181,8 @@ func (m *meter) readHeader(res *http.Response) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.status = res.StatusCode; res.StatusCode < 400 {
+	m.status = res.StatusCode
+	if res.StatusCode < 400 {
 		return
 	}
 	m.retryAfter = 0

@@ -63,7 +63,8 @@ func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
 	t.awaitRecords(ctx)
 	t.m.awaitAnswers(ctx)
 	var current account
-	if t.m.storage.read(accountKind+accountID(t.a), &current); current.Thumbprint != t.state.Account {
+	t.m.storage.read(accountKind+accountID(t.a), &current)
+	if current.Thumbprint != t.state.Account {
 		return errOtherAccount
 	}
 	for _, p := range proofs {
@@ -139,13 +140,15 @@ func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, err
 		if i < 0 {
 			continue
 		}
-		switch p.challenge = z.Challenges[i]; kind {
+		p.challenge = z.Challenges[i]
+		switch kind {
 		case acme.ChallengeTypeHTTP01:
 			return p, nil // every node can answer it
 		case acme.ChallengeTypeTLSALPN01:
 			return p, t.publishTLS(p.challenge)
 		}
-		if p.record, p.noRecord = t.createRecord(ctx, p.challenge); p.noRecord == nil {
+		p.record, p.noRecord = t.createRecord(ctx, p.challenge)
+		if p.noRecord == nil {
 			return p, nil
 		}
 	}

@@ -46,7 +46,8 @@ func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"write": func(rt *rapid.T) {
 				r := recordOf(rapid.IntRange(0, 5).Draw(rt, "domain"), rapid.Uint64Range(1, 3).Draw(rt, "rank"), rapid.StringMatching("[ab]").Draw(rt, "pem"))
-				if node(rt).storage.accept([]Record{r}); r.compare(newest[r.Name]) > 0 {
+				node(rt).storage.accept([]Record{r})
+				if r.compare(newest[r.Name]) > 0 {
 					newest[r.Name] = r
 				}
 			},
@@ -127,7 +128,8 @@ func TestAPeerThatLostItsRecordsDoesNotStandForOthersWithItsDigest(t *testing.T)
 	g.kill("kept")
 	fresh.exchange(t.Context(), nil)
 	g.revive("kept")
-	if fresh.exchange(t.Context(), nil); len(fresh.storage.List()) != 1 {
+	fresh.exchange(t.Context(), nil)
+	if len(fresh.storage.List()) != 1 {
 		t.Errorf("the new node has no record; it may order: %t", fresh.replicas.membersKnown())
 	}
 }

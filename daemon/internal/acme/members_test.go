@@ -56,10 +56,12 @@ func TestNodesThatGetTheirFirstListenersTogetherAgreeOnTheOwner(t *testing.T) {
 		t.Fatal("the node has not noted that it is passive")
 	}
 	a.replicas.passive = time.Now().Add(time.Hour) // activationTime does not end
-	if apply(first, a); a.replicas.membersKnown() {
+	apply(first, a)
+	if a.replicas.membersKnown() {
 		t.Error("the node orders as if it were alone")
 	}
-	if apply(first, b, a); !a.replicas.membersKnown() {
+	apply(first, b, a)
+	if !a.replicas.membersKnown() {
 		t.Error("the node waits although no peer is passive")
 	}
 }
@@ -73,10 +75,12 @@ func TestAnOrderWaitsForANodeThatHasJustStarted(t *testing.T) {
 		return m
 	}
 	first := ready("first")
-	if g.revive("second"); first.answered() {
+	g.revive("second")
+	if first.answered() {
 		t.Error("the validation begins before the second node has published its state")
 	}
-	if ready("second"); !first.answered() {
+	ready("second")
+	if !first.answered() {
 		t.Error("the validation waits although both nodes answer")
 	}
 }
@@ -119,7 +123,8 @@ func TestAnOrderChangesToTheOlderAccountOfAnotherNode(t *testing.T) {
 	thumbprint, _ := (&acme.Account{PrivateKey: key}).Thumbprint()
 	older := account{Key: string(encodeKey(key)), Thumbprint: thumbprint}
 	err := r.nodes[0].storage.save(accountKind+accountID(&r.config.ACME), math.MaxInt64, time.Now().Add(keepAccount), older)
-	if close(replaced); err != nil {
+	close(replaced)
+	if err != nil {
 		t.Fatal(err)
 	}
 	r.until("the order ends", func() bool { return r.serving() || len(r.noted("certificate.failed")) > 0 })

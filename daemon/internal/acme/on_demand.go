@@ -66,7 +66,8 @@ func (m *Manager) list(c *config.Config) wantedOf {
 	if c.ACME.OnDemand != nil {
 		for _, o := range m.onDemand() {
 			w := newWanted(config.CertificateFiles{ACME: o.Names})
-			if w.onDemand = true; !listed[w.id] {
+			w.onDemand = true
+			if !listed[w.id] {
 				l.all = append(l.all, w)
 			}
 		}
@@ -120,7 +121,8 @@ func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
 func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, network netip.Addr) {
 	w := newWanted(config.CertificateFiles{ACME: []string{domain}})
 	var o order
-	if m.storage.read(orderKind+w.id, &o); o.OnDemand || o.Failures > 0 && o.waits(m.now()) {
+	m.storage.read(orderKind+w.id, &o)
+	if o.OnDemand || o.Failures > 0 && o.waits(m.now()) {
 		return
 	}
 	err := permits(ctx, c.ACME.OnDemand, domain)

@@ -152,7 +152,8 @@ func (t *attempt) save() error {
 	// The order record is what marks a certificate as on-demand, so it must not expire before the certificate.
 	expires := t.m.now().Add(keepOrder)
 	var issued certificate
-	if t.m.storage.read(certificateKind+t.id, &issued); issued.NotAfter.After(expires) {
+	t.m.storage.read(certificateKind+t.id, &issued)
+	if issued.NotAfter.After(expires) {
 		expires = issued.NotAfter
 	}
 	return t.m.storage.save(orderKind+t.id, 0, expires, t.state)
@@ -175,7 +176,8 @@ func (t *attempt) fail(err error) time.Duration {
 		t.state.Unable = append(t.state.Unable, t.m.o.Node)
 	}
 	passing := !decided || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal
-	if t.state.Tries++; passing && (t.state.URL == "" || t.state.Tries < maxTries) {
+	t.state.Tries++
+	if passing && (t.state.URL == "" || t.state.Tries < maxTries) {
 		return next // the next attempt continues this order
 	}
 	t.state.URL = ""
@@ -223,7 +225,8 @@ func (t *attempt) run(ctx context.Context) error {
 		return errors.New("the key of the account is not there yet")
 	}
 	var err error
-	if t.client, err = t.m.ca.client(t.a, len(t.state.Names)); err != nil {
+	t.client, err = t.m.ca.client(t.a, len(t.state.Names))
+	if err != nil {
 		return err
 	}
 	if !t.state.Requested && t.m.isIssued(t.id) { // this node's clock triggered the renewal, so check it against the CA's
@@ -232,7 +235,8 @@ func (t *attempt) run(ctx context.Context) error {
 			return errNotDue
 		}
 	}
-	if t.account, err = t.m.ca.login(ctx, t.client, t.a, saved); err != nil {
+	t.account, err = t.m.ca.login(ctx, t.client, t.a, saved)
+	if err != nil {
 		return err
 	}
 	o, err := t.open(ctx, saved.Thumbprint)

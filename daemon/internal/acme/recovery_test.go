@@ -282,7 +282,8 @@ func TestACorrectedClockIsUsedAtOnce(t *testing.T) {
 	if difference := time.Until(m.now()); difference.Abs() > time.Minute {
 		t.Errorf("the time is wrong by %s", difference)
 	}
-	if m.considerAll(t.Context(), empty); time.Until(m.lookedAt) > considerAgain {
+	m.considerAll(t.Context(), empty)
+	if time.Until(m.lookedAt) > considerAgain {
 		t.Errorf("the last look at the certificates is in %s", time.Until(m.lookedAt))
 	}
 }

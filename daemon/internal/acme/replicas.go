@@ -89,7 +89,8 @@ func (r *replicas) exchange(ctx context.Context) error {
 	merged := map[uint64]bool{0: true, r.storage.digests().All: true}
 	for _, m := range stateTopic.Read(r.cluster) {
 		if s := m.Value; m.Alive && m.Member != r.self {
-			if offers[m.Member] = s.All; !s.Passive {
+			offers[m.Member] = s.All
+			if !s.Passive {
 				r.members = append(r.members, m.Member)
 			}
 			merged[s.All] = merged[s.All] || r.merged[s.All]

@@ -119,7 +119,8 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 		return // another node has renewed it meanwhile
 	}
 	before := issued.Window
-	if issued.follow(suggestion, m.now()); issued.Window == before {
+	issued.follow(suggestion, m.now())
+	if issued.Window == before {
 		m.storage.delayCheck(certificateKind+id, issued.Check) // only in memory, or 100 000 certificates would write five records a second
 		return
 	}

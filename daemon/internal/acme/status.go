@@ -56,7 +56,8 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 		}
 	}
 	var o order
-	if m.storage.read(orderKind+id, &o); !m.needs(id, &o, directory, m.now()) {
+	m.storage.read(orderKind+id, &o)
+	if !m.needs(id, &o, directory, m.now()) {
 		return r // any recorded errors were caused by a wrong clock
 	}
 	if o.Requested {

@@ -304,7 +304,8 @@ func (s *Storage) path(name string) string {
 func (s *Storage) writeStale() error {
 	var some []Record
 	for name := range s.stale {
-		if some = append(some, s.records.get(name).Record); len(some) == writesAtOnce {
+		some = append(some, s.records.get(name).Record)
+		if len(some) == writesAtOnce {
 			break
 		}
 	}
@@ -317,7 +318,8 @@ func (s *Storage) write(records ...Record) error {
 	for i, r := range records {
 		writes.Go(func() {
 			var text []byte
-			if text, errs[i] = sealRecord(r, secret); errs[i] == nil {
+			text, errs[i] = sealRecord(r, secret)
+			if errs[i] == nil {
 				errs[i] = s.writeFile(s.path(r.Name), text)
 			}
 		})
@@ -344,7 +346,8 @@ func (s *Storage) note(err error) error {
 	if cause := syscall.Errno(0); errors.As(err, &cause) {
 		err = cause // drop the temporary file's random name, so that repeated errors are logged once
 	}
-	if s.failure = nil; err != nil {
+	s.failure = nil
+	if err != nil {
 		s.failure = fmt.Errorf("save the state of certificates in %s: %w", s.dir, err)
 	}
 	return s.failure

@@ -82,7 +82,8 @@ type State struct {
 func New(o Options) (c *Controller, warning string) {
 	c = &Controller{o: o, shares: defaultShares, wake: make(chan struct{}, 1), table: table{}, recent: map[key]time.Time{}, rules: rules{active: sample{}}}
 	var saved []entry
-	if warning = o.DataDir.Load(savedFile, &saved); warning != "" {
+	warning = o.DataDir.Load(savedFile, &saved)
+	if warning != "" {
 		saved, warning = nil, warning+"; the bans are lost, unless another node has them"
 	}
 	now := o.Now().UnixMilli()

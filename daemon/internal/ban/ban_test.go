@@ -60,7 +60,8 @@ func (n *node) start() {
 func (n *node) Roster() (all []api.Peer) {
 	for _, o := range n.cluster.nodes {
 		p := api.Peer{State: api.PeerDead, Self: o == n}
-		if p.Name = o.name; o.side == n.side {
+		p.Name = o.name
+		if o.side == n.side {
 			p.State = api.PeerAlive
 		}
 		all = append(all, p)
@@ -268,7 +269,8 @@ func TestTheLargestTableFitsIntoItsTopic(t *testing.T) {
 	for k, n := range defaultShares {
 		for range n {
 			e := entry{key: key{netip.PrefixFrom(netip.AddrFrom16([16]byte([]byte(text(16)))), 64).Masked(), kind(k)}, Kept: 1e12 + rand.Int64N(1e9), By: "logins", Node: "edge-1"}
-			if e.Until = e.Kept; e.Kind == manual {
+			e.Until = e.Kept
+			if e.Kind == manual {
 				e.Reason, e.By = text(api.MaxBanReason), text(maxBy)
 			}
 			all = append(all, e)
@@ -290,7 +292,8 @@ func TestABanIsInForceAlthoughItCannotBeSaved(t *testing.T) {
 		t.Fatalf("%v, with the bans %v and the problems %v", err, n.networks(), n.Problems())
 	}
 	os.Remove(n.dir.Path)
-	if n.save(); n.Problems() != nil {
+	n.save()
+	if n.Problems() != nil {
 		t.Error(n.Problems())
 	}
 }

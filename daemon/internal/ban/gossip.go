@@ -73,7 +73,8 @@ func (c *Controller) publishRecent() error {
 	if slices.Equal(entries, c.publishedRecent) {
 		return nil
 	}
-	if c.publishedRecent = entries; entries == nil {
+	c.publishedRecent = entries
+	if entries == nil {
 		return recentTopic.Withdraw(c.o.Cluster)
 	}
 	return recentTopic.Publish(c.o.Cluster, entries)

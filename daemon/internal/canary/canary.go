@@ -97,7 +97,8 @@ func (s *Set) Judge(o Observed) {
 		lacking := c.collect(o)
 		onlyStable := successes(&c.total.Stable) > stable && successes(&c.total.Canary) == canary
 		var next Decision
-		if next, c.waiting = c.judge(o, lacking, onlyStable); c.decider == o.Self {
+		next, c.waiting = c.judge(o, lacking, onlyStable)
+		if c.decider == o.Self {
 			s.adopt(c, next, o.Now)
 		}
 	}
@@ -164,13 +165,15 @@ func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Deci
 // adopt switches to decision d and starts a new counting period, if d wins over the current decision.
 func (s *Set) adopt(c *progress, d Decision, now time.Time) {
 	old := c.Decision
-	if d = old.merge(d); d.equal(old) {
+	d = old.merge(d)
+	if d.equal(old) {
 		return
 	}
 	*c = progress{ID: c.ID, Decision: d, Since: now, config: c.config, decider: c.decider}
 	s.changed = true
 	repeated := old.Run == d.Run && old.rollbacks() == 1 && old.Event == d.Event
-	if old.Periods = d.Periods; old.Compare(d) != 0 && !repeated {
+	old.Periods = d.Periods
+	if old.Compare(d) != 0 && !repeated {
 		s.report(c)
 	}
 }

@@ -75,7 +75,8 @@ type State struct {
 // is damaged, it returns a warning.
 func NewController(first *config.Config, o Options) (c *Controller, warning string) {
 	c = &Controller{o: o, started: o.Now(), wake: make(chan struct{}, 1)}
-	if warning = o.DataDir.Load(canariesFile, &c.set); warning != "" {
+	warning = o.DataDir.Load(canariesFile, &c.set)
+	if warning != "" {
 		warning += "; canaries restart from their first step, unless another node has their state"
 		c.set = Set{}
 	}
@@ -120,7 +121,8 @@ func (c *Controller) Run(ctx context.Context) {
 		case <-next:
 			next = pace.After(judgeEvery)
 			c.Update(c.judge)
-			if ticks++; ticks*countsPerTick >= c.o.View().Nodes {
+			ticks++
+			if ticks*countsPerTick >= c.o.View().Nodes {
 				ticks = 0
 				publish(c, countsTopic, c.current.Load().Counts)
 			}

@@ -42,7 +42,8 @@ pools: { app: { backends: [] }, next: { backends: [] } }`), config.Options{})
 			}
 			var controller *Controller
 			for i, next := range []*config.Config{with, {}, with} {
-				if view.Config = next; i == 1 && c.peerRemoves {
+				view.Config = next
+				if i == 1 && c.peerRemoves {
 					decisionsTopic.Withdraw(peer)
 				}
 				if i == 0 || c.restarts {

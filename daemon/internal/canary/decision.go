@@ -141,7 +141,8 @@ func (d Decision) commanded(action, by string, now time.Time) (Decision, error) 
 		if !d.isOpen() {
 			return d, fmt.Errorf("%w: the canary is %s", ErrEnded, d.State)
 		}
-		if next.State = api.CanaryRunning; action == "pause" {
+		next.State = api.CanaryRunning
+		if action == "pause" {
 			next.State = api.CanaryPaused
 		}
 	case "promote":

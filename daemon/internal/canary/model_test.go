@@ -48,7 +48,8 @@ func TestARollbackWinsOverEveryDecisionThatMissedIt(t *testing.T) {
 				} else if action != "pause" {
 					change.reopened = []int{bits(*n)}
 				}
-				if *n = merge(*n, change); !n.equal(next) {
+				*n = merge(*n, change)
+				if !n.equal(next) {
 					t.Fatalf("%s has no effect: %+v", action, n.Decision)
 				}
 			}

@@ -108,7 +108,8 @@ func TestDieWhileSaving(t *testing.T) {
 	}
 	step := 0
 	passed = func(string) error {
-		if step++; step == last {
+		step++
+		if step == last {
 			syscall.Kill(os.Getpid(), syscall.SIGKILL)
 		}
 		return nil
@@ -167,7 +168,8 @@ func TestAnErrorAtAnyStepOfASaveKeepsThePreviousState(t *testing.T) {
 			s := Dir{t.TempDir()}
 			step, at, refused := 0, "", 0
 			passed = func(what string) error {
-				if step++; step == failing || forever && step > failing {
+				step++
+				if step == failing || forever && step > failing {
 					at = what
 					return syscall.EIO
 				}

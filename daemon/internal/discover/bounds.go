@@ -75,7 +75,8 @@ type valueLimit struct {
 
 func (l *valueLimit) Read(p []byte) (int, error) {
 	n, err := l.Reader.Read(p)
-	if l.values += bytes.Count(p[:n], []byte(",")); l.values > maxValues {
+	l.values += bytes.Count(p[:n], []byte(","))
+	if l.values > maxValues {
 		return 0, fmt.Errorf("it has more than %d values", maxValues)
 	}
 	return n, err

@@ -49,7 +49,8 @@ func TestInstancesOfConsulAreFollowed(t *testing.T) {
 		if got := textOf(found.Backends); got != steps[0].want {
 			t.Errorf("after %s: found %q, want %q", steps[0].request, got, steps[0].want)
 		}
-		if steps = steps[1:]; len(steps) == 0 {
+		steps = steps[1:]
+		if len(steps) == 0 {
 			cancel()
 		}
 	})

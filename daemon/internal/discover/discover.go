@@ -318,7 +318,8 @@ func (s *Set) runWatch(ctx context.Context, w *watch) {
 		if asked.IsZero() {
 			close(w.asked)
 		}
-		if asked = time.Now(); w.refresh != nil {
+		asked = time.Now()
+		if w.refresh != nil {
 			pause = min(pause, dnsEvery-rand.N(dnsEvery/10))
 		}
 		if source, ok := w.source.(Watcher); ok && err == nil {
@@ -356,7 +357,8 @@ func (s *Set) await(ctx context.Context, w *watch, source Watcher, pause time.Du
 func (s *Set) interrupted(w *watch, err error) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if w.cut++; w.cut > 1 {
+	w.cut++
+	if w.cut > 1 {
 		return s.failed(w, fmt.Errorf("wait for changes: %w", err))
 	}
 	return backOff + rand.N(backOff)
@@ -444,13 +446,16 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	w.fails++
 	if !isMissing(err) {
 		w.absent = time.Time{}
-	} else if w.absent = cmp.Or(w.absent, time.Now()); !w.gone {
-		// An answer saved by an earlier process gets no grace period, because its age is unknown.
-		if left := time.Until(w.absent.Add(goneAfter)); left > 0 && !w.answered.IsZero() {
-			return min(pause, left)
+	} else {
+		w.absent = cmp.Or(w.absent, time.Now())
+		if !w.gone {
+			// An answer saved by an earlier process gets no grace period, because its age is unknown.
+			if left := time.Until(w.absent.Add(goneAfter)); left > 0 && !w.answered.IsZero() {
+				return min(pause, left)
+			}
+			w.gone = true
+			s.signal()
 		}
-		w.gone = true
-		s.signal()
 	}
 	return pause + rand.N(pause/4)
 }

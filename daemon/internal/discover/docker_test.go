@@ -39,9 +39,12 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 	err = s.Watch(ctx, func(found Answer) {
 		if got := textOf(found.Backends); len(steps) == 0 || got != steps[0] {
 			t.Errorf("found %s with %d steps left", got, len(steps))
-		} else if steps = steps[1:]; len(steps) == 0 {
-			close(events)
-			return
+		} else {
+			steps = steps[1:]
+			if len(steps) == 0 {
+				close(events)
+				return
+			}
 		}
 		r.responses <- response{request: list, body: twoContainers}
 		if len(steps) < 2 {

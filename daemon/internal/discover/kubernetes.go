@@ -150,7 +150,8 @@ func (k *kubernetes) all() Answer {
 				continue
 			}
 			b, err := backend(e.Addresses[0], port) // all its addresses belong to the same endpoint
-			if b.Backup = !ready; ready || err != nil {
+			b.Backup = !ready
+			if ready || err != nil {
 				found.add("endpoint slice "+name, b, err)
 			} else {
 				spare = append(spare, b)

@@ -294,7 +294,8 @@ func TestNamesAreLookedUpOftenAndAtOnceAfterARefresh(t *testing.T) {
 			gone bool
 		}{{errors.New("timeout"), time.Hour, false}, {errNoName, 29 * time.Second, false}, {errNoName, 11 * time.Second, true}, {nil, 10 * time.Second, false}} {
 			source.say(step.err, time.Hour, "10.0.0.1:80")
-			if time.Sleep(step.time); r.Sources()[0].Gone != step.gone {
+			time.Sleep(step.time)
+			if r.Sources()[0].Gone != step.gone {
 				t.Errorf("after %+v: %+v", step, r.Sources()[0])
 			}
 		}

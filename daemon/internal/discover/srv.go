@@ -96,7 +96,8 @@ func (s *records) locate(ctx context.Context, r *resolver, targets []*target, ex
 	for _, t := range targets {
 		h := cmp.Or(s.hosts[t.Target], known[t.Target], &host{name: t.Target})
 		s.hosts[t.Target] = h
-		if t.addresses, t.good = came(extra, t.Target); t.addresses != nil {
+		t.addresses, t.good = came(extra, t.Target)
+		if t.addresses != nil {
 			h.remember(t.addresses)
 			continue
 		}

@@ -26,7 +26,8 @@ func (m *Manager) Create(ctx context.Context) error {
 	defer cancel()
 	return m.do(ctx, func(ctx context.Context) error {
 		defer m.round(ctx)
-		if m.learn(); m.saved.Store.exists() {
+		m.learn()
+		if m.saved.Store.exists() {
 			return errExists
 		}
 		return m.claimed(ctx, identity{Incarnation: 1}, errExists, func(id identity) error {
@@ -101,17 +102,20 @@ func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source strin
 // it returns the error lost instead. Nodes that cannot reach each other both succeed, and choose later selects one of
 // the stores.
 func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
-	if m.notBefore = (time.Time{}); m.unfit() != nil {
+	m.notBefore = (time.Time{})
+	if m.unfit() != nil {
 		return m.unfit()
 	}
-	if id.ID = time.Now().UnixNano(); id.Recoveries == 0 {
+	id.ID = time.Now().UnixNano()
+	if id.Recoveries == 0 {
 		id.Origin, id.Since = id.ID, id.ID
 	}
 	m.claim = id
 	defer func() { m.claim = identity{} }()
 	m.publish()
 	for old, since := m.saved.Store.ID, time.Now(); ; {
-		if m.learn(); m.saved.Store.ID != old {
+		m.learn()
+		if m.saved.Store.ID != old {
 			return lost
 		}
 		rival := false

@@ -239,7 +239,8 @@ func (m *Manager) seats() (all []seat) {
 		if r.Address.IsValid() && r.Address != b.Address {
 			s.moved = r.Address
 		}
-		if worked[b] = m.lastWorked[b]; r.Serving || worked[b].IsZero() {
+		worked[b] = m.lastWorked[b]
+		if r.Serving || worked[b].IsZero() {
 			worked[b] = now
 		}
 		s.down = now.Sub(worked[b])

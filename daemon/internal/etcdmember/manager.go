@@ -168,7 +168,8 @@ func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
 			margin--
 			continue
 		}
-		if margin++; peers[i].Since.After(started) {
+		margin++
+		if peers[i].Since.After(started) {
 			started = peers[i].Since
 		}
 	}
@@ -216,7 +217,8 @@ func (m *Manager) round(ctx context.Context) (hurry bool) {
 	if m.shared == nil {
 		return false
 	}
-	if m.probe(ctx); m.noQuorum == nil {
+	m.probe(ctx)
+	if m.noQuorum == nil {
 		m.hadQuorum = m.probed
 	}
 	m.join()
@@ -309,7 +311,8 @@ func (m *Manager) endpoints() []string {
 func (m *Manager) probe(ctx context.Context) {
 	m.serving, m.leader, m.probing = false, false, time.Now()
 	if m.own != nil && m.saved.Roster.votes(m.saved.Member) {
-		if m.noQuorum = m.probeOwn(ctx); m.noQuorum == nil {
+		m.noQuorum = m.probeOwn(ctx)
+		if m.noQuorum == nil {
 			m.serving, m.probed = true, time.Now()
 			return
 		}
@@ -337,7 +340,8 @@ func (m *Manager) probeOwn(ctx context.Context) error {
 		return err
 	}
 	m.leader, m.leaderID = s.Leader == s.Header.MemberId, s.Leader
-	if m.accept(r); m.process == nil {
+	m.accept(r)
+	if m.process == nil {
 		m.leader = false
 		return errNotProbed
 	}

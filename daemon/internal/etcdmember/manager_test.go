@@ -49,7 +49,8 @@ func TestTheFourthNodeReplacesAVoterThatStopsOrStaysDown(t *testing.T) {
 			if own := h.view.Load().own; own != nil {
 				ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
 				_, err := own.MoveLeader(ctx, gone.ID)
-				if cancel(); err == nil {
+				cancel()
+				if err == nil {
 					return true
 				}
 			}
@@ -461,7 +462,8 @@ func TestTheStatusCountsTheVotersThatAreMissingForLong(t *testing.T) {
 	if got := m.missingVoters(); got != 0 {
 		t.Errorf("%d voters are missing during maintenance", got)
 	}
-	if m.peers = live; m.missingVoters() != 0 {
+	m.peers = live
+	if m.missingVoters() != 0 {
 		t.Error("nodes that have just returned are missing")
 	}
 }

@@ -118,7 +118,8 @@ func (m *Manager) support(store identity) support {
 	serving := false
 	same := filter(all, func(r record) bool { return r.Store.ID == store.ID })
 	for _, r := range same {
-		if serving = serving || r.Serving; r.Roster.Version > newest.Version {
+		serving = serving || r.Serving
+		if r.Roster.Version > newest.Version {
 			newest = r.Roster
 		}
 	}

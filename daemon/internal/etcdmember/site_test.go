@@ -241,7 +241,8 @@ func (s *site) awaitVoters(names string) {
 			}
 			status, got := h.Status(), ""
 			for _, b := range status.Members {
-				if got += b.Node; b.Learner {
+				got += b.Node
+				if b.Learner {
 					got += "?"
 				}
 			}

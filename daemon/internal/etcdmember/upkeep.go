@@ -131,11 +131,13 @@ func writeBackup(ctx context.Context, c *clientv3.Client, path string) error {
 		if err != nil {
 			return err
 		}
-		if more = page.More; revision == 0 {
+		more = page.More
+		if revision == 0 {
 			revision = page.Header.Revision
 		}
 		for _, kv := range page.Kvs {
-			if from = string(kv.Key) + "\x00"; kv.Lease != 0 || string(kv.Key) == rosterKey {
+			from = string(kv.Key) + "\x00"
+			if kv.Lease != 0 || string(kv.Key) == rosterKey {
 				continue
 			}
 			if err := out.Encode(entry{kv.Key, kv.Value}); err != nil {

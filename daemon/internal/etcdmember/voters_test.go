@@ -41,7 +41,8 @@ func (m *model) elect() {
 
 func (m *model) pass(d time.Duration) {
 	for _, n := range m.nodes {
-		if n.down += d; n.works() || n.ID == 0 {
+		n.down += d
+		if n.works() || n.ID == 0 {
 			n.down = 0
 		}
 	}
@@ -49,7 +50,8 @@ func (m *model) pass(d time.Duration) {
 
 // step executes one step, and checks that it keeps the quorum.
 func (m *model) step() verb {
-	if m.elect(); m.leader == nil {
+	m.elect()
+	if m.leader == nil {
 		return rest
 	}
 	m.pass(0)
@@ -112,7 +114,8 @@ func (m *model) checkMaintenance() {
 // checkVoters checks that the nodes in service have as many votes as possible, a while after the last fault.
 func (m *model) checkVoters() {
 	m.pass(replaceAfter)
-	if m.settle(); m.leader == nil {
+	m.settle()
+	if m.leader == nil {
 		return
 	}
 	able := m.count(func(n *modelNode) bool { return n.up && !n.leaving })

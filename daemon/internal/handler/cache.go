@@ -84,7 +84,8 @@ func (c adminHandler) ExplainCache(ctx context.Context, q admin.ExplainRequest) 
 	if err != nil {
 		return out, err
 	}
-	if out.Listener, out.Route = e.out.Listener, e.out.Route; out.Route < 0 {
+	out.Listener, out.Route = e.out.Listener, e.out.Route
+	if out.Route < 0 {
 		out.Verdict = e.out.Verdict
 		return out, nil
 	}

@@ -61,7 +61,8 @@ func TestExplainMarksTheBackendsThatTheProxyUses(t *testing.T) {
 			}
 			slices.Sort(marked)
 			slices.Sort(used)
-			if used = slices.Compact(used); !slices.Equal(used, marked) {
+			used = slices.Compact(used)
+			if !slices.Equal(used, marked) {
 				t.Fatalf("seed %d: the proxy uses %v, explain marks %v\n%s%+v", seed, used, marked, text, e.Backends)
 			}
 		}

@@ -141,7 +141,8 @@ func TestOrdersAreNoProblemsButAnEmptyPoolIs(t *testing.T) {
 	if all[0].State != "draining" || all[0].Active != 3 || all[3].State != "disabled" || all[1].State != "unknown" {
 		t.Errorf("backends %+v", all)
 	}
-	if s.Overrides.Backends[first] = (state.Admin{Drain: true}); backendsOf(s, stats.Stats{}, nil)[0].State != "drained" {
+	s.Overrides.Backends[first] = (state.Admin{Drain: true})
+	if backendsOf(s, stats.Stats{}, nil)[0].State != "drained" {
 		t.Error("a drained backend with nothing in progress is drained")
 	}
 }
@@ -261,7 +262,7 @@ func TestExplainReportsThatABlockedClientIsDropped(t *testing.T) {
 func TestExplainReturnsWhatARequestGets(t *testing.T) {
 	s := snapshot(t)
 	var err error
-	if s.Config, err = config.Parse([]byte(`trusted: ["10.9.0.0/16"]
+	s.Config, err = config.Parse([]byte(`trusted: ["10.9.0.0/16"]
 listeners:
   web: { bind: "192.0.2.10:80" }
   tls: { bind: "192.0.2.10:443", protocol: https, tls: { certificates: [ { cert: c, key: k } ] } }
@@ -270,7 +271,8 @@ routes:
   - { match: { path: /auth/ }, respond: { status: 401 } }
   - { match: { host: [a.example] }, pool: app }
 pools: { app: { backends: ["127.0.0.1:9001"] } }
-`), config.Options{}); err != nil {
+`), config.Options{})
+	if err != nil {
 		t.Fatal(err)
 	}
 	proto := map[string]string{"X-Forwarded-Proto": "https"}
@@ -298,14 +300,15 @@ pools: { app: { backends: ["127.0.0.1:9001"] } }
 func TestExplainFollowsAConnectionByItsServerName(t *testing.T) {
 	s := snapshot(t)
 	var err error
-	if s.Config, err = config.Parse([]byte(`listeners:
+	s.Config, err = config.Parse([]byte(`listeners:
   mail: { bind: "192.0.2.10:993", protocol: tls, tls: { certificates: [{ cert: c, key: k }] }, server_names: { "*.imap.example": imap } }
   db: { bind: "192.0.2.10:5432", protocol: tls, tls: { certificates: [{ cert: c, key: k }] }, server_names: { empty.example: empty }, pool: imap }
   smtp: { bind: "192.0.2.10:25", protocol: tcp, pool: imap }
   web: { bind: "192.0.2.10:443", protocol: https, tls: { certificates: [{ cert: c, key: k }] }, passthrough: { vpn.example: imap } }
 routes: [{ respond: {} }]
 pools: { imap: { backends: ["127.0.0.1:9001", "127.0.0.1:9002"] }, empty: { backends: [] } }
-`), config.Options{}); err != nil {
+`), config.Options{})
+	if err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {

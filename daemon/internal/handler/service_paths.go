@@ -37,7 +37,8 @@ func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]ap
 			if s.State.Health[id] != lb.Down {
 				continue
 			}
-			if b.DownFor = append(b.DownFor, v.Name); len(b.DownFor) == 1 {
+			b.DownFor = append(b.DownFor, v.Name)
+			if len(b.DownFor) == 1 {
 				first = probed[id]
 				b.Check = fmt.Sprintf("service %s: %s", v.Name, lastFailure(first))
 			}
@@ -79,7 +80,8 @@ func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthR
 			if b.Pool != v.Pool || !slices.Contains(b.DownFor, v.Name) {
 				continue
 			}
-			if unreachable++; usable(b) {
+			unreachable++
+			if usable(b) {
 				v.Usable--
 			}
 		}

@@ -60,7 +60,8 @@ func (c adminHandler) store() *api.StoreStatus {
 // addStore adds the store to a status. A voter that is down is only a note while the quorum lasts,
 // because it may be down for maintenance.
 func addStore(out *admin.Status, s *api.StoreStatus) {
-	if out.Store = s; s == nil {
+	out.Store = s
+	if s == nil {
 		return
 	}
 	var down []string

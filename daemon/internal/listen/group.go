@@ -63,7 +63,8 @@ func Open(name netip.AddrPort, slots int, ours map[uint64]bool) (*Group, error) 
 		return nil, err
 	}
 	g.FDs = append(g.FDs, first)
-	if g.Actual, err = LocalAddr(first); err == nil {
+	g.Actual, err = LocalAddr(first)
+	if err == nil {
 		err = g.Grow(slots)
 	}
 	if err != nil {
@@ -80,7 +81,8 @@ func (g *Group) Grow(slots int) error {
 		if err != nil {
 			return ExplainBind(Endpoint{Bind: g.Actual}, err)
 		}
-		if g.FDs = append(g.FDs, fd); g.Congestion != "" {
+		g.FDs = append(g.FDs, fd)
+		if g.Congestion != "" {
 			_ = setCongestion(fd, g.Congestion) // it has worked for the others
 		}
 	}

@@ -52,7 +52,8 @@ func ReadHost() Host {
 func read(sys fs.FS, permitted func(cpu int) bool, table func(name string) []uint32) (h Host) {
 	for _, node := range parseList(text(sys, "devices/system/node/online")) {
 		cpus := parseList(text(sys, fmt.Sprintf("devices/system/node/node%d/cpulist", node)))
-		if cpus = slices.DeleteFunc(cpus, func(cpu int) bool { return !permitted(cpu) }); len(cpus) > 0 {
+		cpus = slices.DeleteFunc(cpus, func(cpu int) bool { return !permitted(cpu) })
+		if len(cpus) > 0 {
 			h.Nodes = append(h.Nodes, cpus)
 		}
 	}

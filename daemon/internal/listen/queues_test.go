@@ -50,7 +50,8 @@ func newWire(t *testing.T, slots int) *wire {
 		go relay(from, func() *os.File { return near.Fds[0] })
 	}
 	err := server.Do(func() (err error) {
-		if w.group, err = Open(netip.MustParseAddrPort("10.0.0.2:80"), slots, nil); err != nil {
+		w.group, err = Open(netip.MustParseAddrPort("10.0.0.2:80"), slots, nil)
+		if err != nil {
 			return err
 		}
 		t.Cleanup(w.group.Close)

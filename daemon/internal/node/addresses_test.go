@@ -17,10 +17,12 @@ func TestAddressesAreReadAtFirstAndAfterEventsOrErrors(t *testing.T) {
 		failure error
 		reads   int
 	}{{reads: 1}, {reads: 1}, {event: true, reads: 2}, {true, errors.New("interrupted"), 3}, {reads: 4}, {reads: 4}} {
-		if now, failure = now.Add(addressesEvery), step.failure; step.event {
+		now, failure = now.Add(addressesEvery), step.failure
+		if step.event {
 			changed <- struct{}{}
 		}
-		if n.addresses.refresh(n.o); reads != step.reads {
+		n.addresses.refresh(n.o)
+		if reads != step.reads {
 			t.Errorf("step %d: %d reads, want %d", i, reads, step.reads)
 		}
 	}

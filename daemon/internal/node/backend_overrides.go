@@ -115,7 +115,8 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 	var pending []string
 	n.await(ctx, func() ([]api.NodeResult, bool) {
 		var unreachable []string
-		if pending, unreachable = n.backends.Confirmations(r); only != "" { // the other nodes only keep a copy
+		pending, unreachable = n.backends.Confirmations(r)
+		if only != "" { // the other nodes only keep a copy
 			pending = slices.DeleteFunc(append(pending, unreachable...), func(name string) bool { return name != only })
 		}
 		return nil, len(pending) > 0

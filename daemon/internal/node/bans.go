@@ -118,7 +118,8 @@ func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	all, turns := make([]api.NodeResult, len(peers)), make(chan struct{}, banCallsAtOnce)
 	var calls sync.WaitGroup
 	for i, p := range peers {
-		if all[i] = (api.NodeResult{Node: p.Name, State: api.BanDone}); p.State != api.PeerAlive {
+		all[i] = (api.NodeResult{Node: p.Name, State: api.BanDone})
+		if p.State != api.PeerAlive {
 			all[i].State, all[i].Detail = api.BanUnreachable, "the node applies the change when it is reachable again"
 			continue
 		}

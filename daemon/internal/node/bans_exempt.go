@@ -100,7 +100,8 @@ func activeBans(bans []api.Ban, exempt func() *exemptions) (all []api.Ban, activ
 	all = slices.Clone(bans)
 	for i := range all {
 		if b := &all[i]; b.Inactive == "" {
-			if b.Inactive = exempt().conflict(b.Network); b.Inactive == "" {
+			b.Inactive = exempt().conflict(b.Network)
+			if b.Inactive == "" {
 				active = append(active, b.Network)
 			}
 		}

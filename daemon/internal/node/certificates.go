@@ -72,7 +72,8 @@ func certificates(c *config.Config, contents map[string][]byte, known map[string
 func leafOf(text []byte) *x509.Certificate {
 	for {
 		var block *pem.Block
-		if block, text = pem.Decode(text); block == nil {
+		block, text = pem.Decode(text)
+		if block == nil {
 			return nil
 		}
 		if block.Type == "CERTIFICATE" {

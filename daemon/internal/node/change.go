@@ -164,7 +164,8 @@ func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, erro
 	if err := lc.origin.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
 	}
-	if e.alone = lc.isAlone(); !e.alone {
+	e.alone = lc.isAlone()
+	if !e.alone {
 		return lc.changeShared(ctx, e)
 	}
 	return lc.changeHere(ctx, e)
@@ -261,7 +262,8 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 // finish switches to a configuration that preview returned, and fills in the rest of the result.
 func (lc *Lifecycle) finish(ctx context.Context, then running, e edit, done api.ChangeResult) (api.ChangeResult, error) {
 	var err error
-	if done.Workers, err = lc.switchTo(ctx, then, e); err != nil {
+	done.Workers, err = lc.switchTo(ctx, then, e)
+	if err != nil {
 		return api.ChangeResult{}, err
 	}
 	done.Generation, done.Changed, done.Trial = then.name(), true, then.shownTrial()
@@ -289,13 +291,16 @@ func differs(now running, changes []api.Difference) error {
 func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then running, err error) {
 	inUse := lc.host.Snapshot().Generation // older than now if this node lags behind the cluster
 	then = running{since: lc.now()}
-	if then.source, err = e.next(now); err != nil {
+	then.source, err = e.next(now)
+	if err != nil {
 		return then, err
 	}
-	if then.trial, err = e.newTrial(now, lc.now()); err != nil {
+	then.trial, err = e.newTrial(now, lc.now())
+	if err != nil {
 		return then, err
 	}
-	if then.listed, err = then.source.parse(lc.origin.Filters, now.listed); err != nil {
+	then.listed, err = then.source.parse(lc.origin.Filters, now.listed)
+	if err != nil {
 		return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	if err := then.checkComplete(now); err != nil {

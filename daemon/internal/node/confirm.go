@@ -165,7 +165,8 @@ func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 	}
 	s := now.source.with(r)
 	s.revision = sourceOf(r).revision
-	if s.shared, err = savedFiles(lc.dataDir, r); err != nil {
+	s.shared, err = savedFiles(lc.dataDir, r)
+	if err != nil {
 		return source{}, because(err, NotFound, historyHint, "generation %s is incomplete", g)
 	}
 	return s, nil

@@ -73,7 +73,8 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 		// Stamps cannot be trusted for files in /proc, which report size 0, or for directory listings, which also
 		// depend on subdirectories.
 		if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
-			if r.stamps[name] = s; s == last.stamps[name] {
+			r.stamps[name] = s
+			if s == last.stamps[name] {
 				return last.contents[name], nil
 			}
 		}

@@ -46,7 +46,8 @@ func (r *running) ownParts(last running) map[string]string {
 	}
 	all, files := map[string][sha256.Size]byte{}, slices.Values(r.onDisk)
 	if r.owner == datadir.OwnedFile {
-		if r.digests = last.digests; r.digests == nil || last.listed != r.listed {
+		r.digests = last.digests
+		if r.digests == nil || last.listed != r.listed {
 			r.digests = r.listed.Digests()
 		}
 		all, files = maps.Clone(r.digests), r.listed.SharedFiles(r.contents)

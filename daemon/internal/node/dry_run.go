@@ -102,7 +102,8 @@ func (lc *Lifecycle) poll(ctx context.Context, peer sharedconfig.Peer, request [
 		if err != nil {
 			return api.NodeResult{Node: peer.Name, State: api.EditPending, Detail: "no result: " + err.Error()}
 		}
-		if result.Node = peer.Name; result.State != api.EditPending {
+		result.Node = peer.Name
+		if result.State != api.EditPending {
 			return result
 		}
 		select {

@@ -80,7 +80,8 @@ func (w *watcher) due(paths []string) bool {
 		w.checks = 0
 		return false
 	}
-	if w.checks++; !settled && w.checks < maxChecks {
+	w.checks++
+	if !settled && w.checks < maxChecks {
 		return false
 	}
 	w.read, w.checks = now, 0

@@ -16,7 +16,8 @@ func TestTheWaitForTheFirstChecksIsBoundedAndHappensOnce(t *testing.T) {
 	if !c.mayWait(now.Add(time.Second)) || c.mayWait(now.Add(firstChecksTime)) {
 		t.Errorf("a wait from %v lasts until %v", now, c.until)
 	}
-	if c.follow(plan.Desired{Ready: true}, now); c.mayWait(now) {
+	c.follow(plan.Desired{Ready: true}, now)
+	if c.mayWait(now) {
 		t.Error("a node that was ready may wait again")
 	}
 }

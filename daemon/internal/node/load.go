@@ -51,7 +51,8 @@ func (s *State) Config() *config.Config { return s.config }
 // the objects from the shared configuration if an operator has adopted them. If the file is invalid, Load falls back on
 // the last generation that ran. If there is none, it returns the file's error.
 func Load(o Origin) (_ *State, err error) {
-	if o.File, err = filepath.Abs(o.File); err != nil {
+	o.File, err = filepath.Abs(o.File)
+	if err != nil {
 		return nil, err
 	}
 	s := &State{origin: o, source: source{owner: datadir.OwnedFile, file: o.File}}
@@ -90,7 +91,8 @@ func (s *State) revert(now time.Time) {
 	}
 	then := s.source.with(back)
 	then.revision = sourceOf(back).revision
-	if then.shared, err = savedFiles(s.dir, back); err != nil {
+	then.shared, err = savedFiles(s.dir, back)
+	if err != nil {
 		return
 	}
 	c, err := then.parse(s.origin.Filters, nil)
@@ -112,16 +114,19 @@ func (s *State) openDataDir(dir string) error {
 	}
 	var warnings []string
 	var err error
-	if s.current, s.trial, warnings, err = s.dir.Last(); err != nil {
+	s.current, s.trial, warnings, err = s.dir.Last()
+	if err != nil {
 		return err
 	}
 	s.warnings = append(s.warnings, warnings...)
-	if s.shared, err = savedFiles(s.dir, s.current); err != nil {
+	s.shared, err = savedFiles(s.dir, s.current)
+	if err != nil {
 		s.warnings = append(s.warnings, err.Error()+"; lbd uses the files on this node until it has read the store")
 	}
 	s.found, warnings = s.dir.ReadFound()
 	s.warnings = append(s.warnings, warnings...)
-	if s.overrides, warnings, err = s.dir.ReadOverrides(); err != nil {
+	s.overrides, warnings, err = s.dir.ReadOverrides()
+	if err != nil {
 		return err
 	}
 	s.warnings = append(s.warnings, warnings...)
@@ -134,7 +139,8 @@ func (s *State) openDataDir(dir string) error {
 var ErrLocked = errors.New("another lbd uses this data_dir; set a different node.data_dir for each")
 
 func (s *State) lockDir() error {
-	if s.unlocked = os.MkdirAll(s.dir.Path, 0o700); s.unlocked != nil {
+	s.unlocked = os.MkdirAll(s.dir.Path, 0o700)
+	if s.unlocked != nil {
 		return nil
 	}
 	path := filepath.Join(s.dir.Path, "lock")
@@ -216,7 +222,8 @@ func (s *State) CanFallBack() bool {
 // that failure.
 func (s *State) FallBack(why error) (err error) {
 	s.source.settings, s.rejected = []byte(s.current.Settings), why
-	if s.config, err = s.source.parse(s.origin.Filters, nil); err != nil {
+	s.config, err = s.source.parse(s.origin.Filters, nil)
+	if err != nil {
 		return errors.Join(why, fmt.Errorf("generation %s, which ran last, is also invalid: %w", s.current.Generation, err))
 	}
 	return nil

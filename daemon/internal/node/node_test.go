@@ -312,7 +312,8 @@ func (l *lab) start(how string) string {
 		o.Cluster = l.cluster
 	}
 	l.state = state
-	if l.node, err = New(o); err != nil {
+	l.node, err = New(o)
+	if err != nil {
 		state.Close()
 		return failure(err)
 	}

@@ -62,7 +62,8 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	if c.outdated == "" {
 		c.since = now
 	}
-	if c.outdated = n.whyOutdated(peers); c.holdUntil.IsZero() {
+	c.outdated = n.whyOutdated(peers)
+	if c.holdUntil.IsZero() {
 		return
 	}
 	unmet := len(peers) == 0 && len(otherSeeds(n.booted.Cluster)) > 0 && !n.running.isWitness()

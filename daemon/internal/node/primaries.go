@@ -24,7 +24,8 @@ type primaries struct {
 
 func (n *Node) loadPrimaries() (warning string) {
 	n.primaries.unsaved = make(chan plan.Primaries, 1)
-	if warning = n.dataDir.Load(primariesFile, &n.primaries.current); warning != "" {
+	warning = n.dataDir.Load(primariesFile, &n.primaries.current)
+	if warning != "" {
 		warning += "; if two databases claim to be the primary, the first one of the list may serve"
 	}
 	return warning

@@ -77,7 +77,8 @@ func (n *Node) share() {
 	s := &n.sharing
 	if n.replica != nil {
 		before := s.Drift
-		if s.State = n.replica.State(); s.Drift != nil && (before == nil || before.Document != s.Drift.Document) {
+		s.State = n.replica.State()
+		if s.Drift != nil && (before == nil || before.Document != s.Drift.Document) {
 			n.event(lb.Event{Kind: "config.drift", Subject: s.Drift.Document.String(),
 				Detail: fmt.Sprintf("this node cannot apply the shared configuration, so generation %s stays in use: %s",
 					n.running.name(), firstLine(s.Drift.Text))})

@@ -134,7 +134,8 @@ func (r *running) sealFiles() error {
 		return nil
 	}
 	var err error
-	if r.shared, err = sharedfiles.New(files); err != nil {
+	r.shared, err = sharedfiles.New(files)
+	if err != nil {
 		return because(err, Rejected, "remove some files, or keep the configuration in each node's own file", "share the files")
 	}
 	return nil

@@ -115,7 +115,8 @@ func (e *Exporter) next(ctx context.Context) (batch, bool) {
 func (e *Exporter) take() (b batch, ok bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if ok = len(e.queue) > 0; ok {
+	ok = len(e.queue) > 0
+	if ok {
 		b = e.queue[0]
 		e.queue = slices.Delete(e.queue, 0, 1)
 	}

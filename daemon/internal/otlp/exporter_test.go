@@ -115,7 +115,8 @@ func TestOnlyTemporaryFailuresAreRepeated(t *testing.T) {
 			}
 			time.Sleep(time.Hour)
 			wantCounts(t, e, c.sent, 0, 3-c.sent)
-			if e.Close(); requests != len(c.statuses) {
+			e.Close()
+			if requests != len(c.statuses) {
 				t.Errorf("%v: %d requests", c.statuses, requests)
 			}
 		})

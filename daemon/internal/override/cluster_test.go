@@ -99,7 +99,8 @@ func (n *node) configure(c *config.Config) {
 func (n *node) Roster() (all []api.Peer) {
 	for _, o := range n.cluster.nodes {
 		p := api.Peer{State: api.PeerDead, Self: o == n}
-		if p.Name = o.name; o.side == n.side {
+		p.Name = o.name
+		if o.side == n.side {
 			p.State = api.PeerAlive
 		}
 		all = append(all, p)
@@ -302,11 +303,13 @@ func TestTheLargestTableFitsIntoGossip(t *testing.T) {
 	b.receiveFrom(a)
 	chunk := tableTopic.Record(1)
 	b.Inject("a", chunk, make([]byte, len(b.Body("a", chunk))))
-	if b.exchange(); len(b.State().Backends) != 0 {
+	b.exchange()
+	if len(b.State().Backends) != 0 {
 		t.Errorf("the node accepted a table with a piece of another one")
 	}
 	b.receiveFrom(a)
-	if b.exchange(); len(b.State().Backends) != maxMarks {
+	b.exchange()
+	if len(b.State().Backends) != maxMarks {
 		t.Errorf("%d of %d overrides arrived", len(b.State().Backends), maxMarks)
 	}
 }
@@ -318,7 +321,8 @@ func TestCancelledOverridesLeaveABoundedTable(t *testing.T) {
 		recent, _ = all.commanded(api.BackendOverride{ID: first, Drain: new(true)}, fmt.Sprint(i), mark{})
 		all, _ = recent.commanded(api.BackendOverride{ID: first, Drain: new(false)}, fmt.Sprint(i), mark{})
 	}
-	if all = all.merge(recent); len(all.Marks) != 1 || len(all.Writers) != maxWriters+1 {
+	all = all.merge(recent)
+	if len(all.Marks) != 1 || len(all.Writers) != maxWriters+1 {
 		t.Errorf("the table has %d marks and %d writers", len(all.Marks), len(all.Writers))
 	}
 	cancelled := all.without(func(mark) bool { return true })
@@ -334,7 +338,8 @@ func TestAReinstalledNodeLearnsItsDrainWhileItsPeersHaveItsOldRecords(t *testing
 	z.reinstall()
 	z.receiveFrom(a)
 	z.receiveFrom(b)
-	if z.exchange(); !z.State().Backends[first].Drain {
+	z.exchange()
+	if !z.State().Backends[first].Drain {
 		t.Error("the backend is not drained")
 	}
 }

@@ -91,7 +91,8 @@ type State struct {
 func New(o Options) (c *Controller, warning string) {
 	c = &Controller{o: o, writer: rand.Text()[:10], received: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
 	var r replica
-	if warning = o.DataDir.Load(savedFile, &r); warning != "" {
+	warning = o.DataDir.Load(savedFile, &r)
+	if warning != "" {
 		r, warning = replica{}, warning+"; the drains, disables and weights of backends are lost, unless another node has them"
 	} else {
 		c.saved = new(r)
@@ -145,7 +146,8 @@ func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) 
 	next := c.State().replica
 	before := len(next.Table.Marks)
 	var d dot
-	if next.Table, d = command(next.Table); len(next.Table.Marks) > max(before, maxMarks) {
+	next.Table, d = command(next.Table)
+	if len(next.Table.Marks) > max(before, maxMarks) {
 		return Receipt{}, ErrFull
 	}
 	now := c.o.Now()
@@ -186,7 +188,8 @@ func finder(c *config.Config) func(lb.BackendID) presence {
 		if p := c.Pool(id.Pool); p != nil && pools[id.Pool] == nil {
 			pools[id.Pool] = map[string]presence{}
 			for _, b := range p.Backends {
-				if pools[id.Pool][b.Address] = listed; b.Found || b.Name != "" {
+				pools[id.Pool][b.Address] = listed
+				if b.Found || b.Name != "" {
 					pools[id.Pool][b.Address] = discovered
 				}
 			}
@@ -297,7 +300,8 @@ func (c *Controller) runReport(ctx context.Context) {
 func (c *Controller) save() (s *State, err error) {
 	c.saving.Lock()
 	defer c.saving.Unlock()
-	if s = c.State(); c.saved == nil || !c.saved.equal(s.replica) {
+	s = c.State()
+	if c.saved == nil || !c.saved.equal(s.replica) {
 		if err = c.o.DataDir.Save(savedFile, s.replica); err == nil {
 			c.saved = &s.replica
 		}

@@ -77,7 +77,8 @@ func (p past) overrides(node string) map[lb.BackendID]state.Admin {
 func describe(all map[lb.BackendID]state.Admin) (text string) {
 	for _, id := range []lb.BackendID{first, second} {
 		a := all[id]
-		if text += fmt.Sprintf(" %s drain=%v disable=%v", id, a.Drain, a.Disable); a.Weight != nil {
+		text += fmt.Sprintf(" %s drain=%v disable=%v", id, a.Drain, a.Disable)
+		if a.Weight != nil {
 			text += fmt.Sprint(" weight=", *a.Weight)
 		}
 	}
@@ -234,7 +235,8 @@ func TestNodesAgreeWithTheModelThroughPartitionsAndRestarts(t *testing.T) {
 				publishing++
 			}
 		}
-		if m.check(t); publishing != 0 && publishing != publishers {
+		m.check(t)
+		if publishing != 0 && publishing != publishers {
 			t.Fatalf("%d nodes publish the same table", publishing)
 		}
 	})

@@ -76,7 +76,8 @@ func marksOf(overrides map[lb.BackendID]state.Admin, origin mark) (marks []mark)
 	for id, a := range overrides {
 		for k, set := range map[kind]bool{drain: a.Drain, disable: a.Disable, weight: a.Weight != nil} {
 			m := origin
-			if m.ID, m.Kind = id, k; set && k == weight {
+			m.ID, m.Kind = id, k
+			if set && k == weight {
 				m.Weight = *a.Weight
 			}
 			if set {

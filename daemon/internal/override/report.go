@@ -67,7 +67,8 @@ func fitting(all []lb.BackendID) []lb.BackendID {
 	})
 	size := 0
 	for i, id := range all {
-		if size += len(id.Pool) + len(id.Address) + 40; size > listSize {
+		size += len(id.Pool) + len(id.Address) + 40
+		if size > listSize {
 			return all[:i]
 		}
 	}

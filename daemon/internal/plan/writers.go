@@ -32,7 +32,8 @@ func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	selection := state.Select(state.Policy{}, factsOf(p, s))
 	for _, i := range selection.Healthy {
 		id := p.Backends[i].ID(p.Name)
-		if addresses = append(addresses, id.Address); p.Check == nil || s.HealthOf(id) == lb.Up {
+		addresses = append(addresses, id.Address)
+		if p.Check == nil || s.HealthOf(id) == lb.Up {
 			return addresses
 		}
 	}

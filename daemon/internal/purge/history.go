@@ -73,7 +73,8 @@ func (h history) relay(self string, live map[string]purgeReport, offered map[str
 		if l.encodedSize() > maxRelayBytes {
 			l = l.emptied()
 		}
-		if size += l.encodedSize() + 1; size > maxRelayBytes+1 {
+		size += l.encodedSize() + 1
+		if size > maxRelayBytes+1 {
 			break
 		}
 		logs = append(logs, l)

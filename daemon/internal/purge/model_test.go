@@ -111,7 +111,8 @@ func TestAPurgeThatOneDiskHasReachesAllNodes(t *testing.T) {
 			},
 			"use the image or reinstall": func(t *rapid.T) {
 				n := pick(t)
-				if os.Remove(filepath.Join(n.dir, purgesFile)); images[n].file != nil {
+				os.Remove(filepath.Join(n.dir, purgesFile))
+				if images[n].file != nil {
 					os.WriteFile(filepath.Join(n.dir, purgesFile), images[n].file, 0o600)
 				}
 				clear(n.purged)
@@ -187,7 +188,8 @@ func TestAStartingNodeWaitsForTheRelayOfAMissedPurge(t *testing.T) {
 	away.Fetch(author.name)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if away.CatchUp(ctx); !away.purged["missed"] || ctx.Err() != nil {
+	away.CatchUp(ctx)
+	if !away.purged["missed"] || ctx.Err() != nil {
 		t.Errorf("the node has purged %v, and its wait ended with %v", away.purged, ctx.Err())
 	}
 }

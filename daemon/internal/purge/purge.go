@@ -99,7 +99,8 @@ type Purger struct {
 // New reads the saved purges, and returns a warning if they are damaged.
 func New(o Options) (p *Purger, warning string) {
 	var saved savedPurges
-	if warning = o.DataDir.Load(purgesFile, &saved); warning != "" {
+	warning = o.DataDir.Load(purgesFile, &saved)
+	if warning != "" {
 		warning += "; this node executes the last purges of the cache again"
 		saved = savedPurges{}
 	}

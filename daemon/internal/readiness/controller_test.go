@@ -63,7 +63,8 @@ func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
 		t.Errorf("unused: %v", unused)
 	}
 	p.Outlier = config.OutlierPolicy{MaxEjected: 1}
-	if _, unused = (View{Config: &config.Config{Pools: []*config.Pool{p}}}).inUse(); unused[id(6)] {
+	_, unused = (View{Config: &config.Config{Pools: []*config.Pool{p}}}).inUse()
+	if unused[id(6)] {
 		t.Error("a backup is not measured, although it takes over from ejected backends")
 	}
 }

@@ -141,7 +141,8 @@ func (m *model) poolResult(n *modelNode) result {
 func (m *model) cut(n *modelNode, incoming, outgoing bool) {
 	for _, p := range m.nodes {
 		for t, is := range map[tunnel]bool{{p.name, n.name}: incoming, {n.name, p.name}: outgoing} {
-			if delete(m.broken, t); is && p != n {
+			delete(m.broken, t)
+			if is && p != n {
 				m.broken[t] = m.now
 			}
 		}
@@ -245,7 +246,8 @@ func anyFaults(m *model) error {
 // commonFaults: crashes, and a pool that fails for all nodes, however briefly, withdraw no node at any time.
 func commonFaults(m *model) error {
 	for range 6 {
-		if m.poolDead = !m.poolDead; m.random.IntN(6) == 0 {
+		m.poolDead = !m.poolDead
+		if m.random.IntN(6) == 0 {
 			m.crash()
 		}
 		if !m.poolDead {
@@ -272,10 +274,12 @@ func oneFault(m *model) error {
 	case 3:
 		m.cut(n, true, len(m.nodes) > 2 && m.random.IntN(2) == 0) // two nodes cannot find the cause of a symmetric fault
 	}
-	if m.run(limit); !n.state.Withdrawn {
+	m.run(limit)
+	if !n.state.Withdrawn {
 		return fmt.Errorf("%s is still in service after %s", n.name, limit)
 	}
-	if m.run(20 * time.Second); m.changes() != 1 {
+	m.run(20 * time.Second)
+	if m.changes() != 1 {
 		return fmt.Errorf("%d changes for one fault", m.changes())
 	}
 	return m.settled()

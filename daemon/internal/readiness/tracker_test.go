@@ -17,7 +17,8 @@ func confirmedBy(faults ...Check) reports {
 	all := reports{"a": {Confirms: map[string][]Check{}}}
 	for i, c := range faults {
 		name := string(rune('b' + i))
-		if all[name] = (report{}); c != "" {
+		all[name] = (report{})
+		if c != "" {
 			all[name], all["a"].Confirms[name] = report{Faults: map[Check]string{c: ""}}, []Check{c}
 		}
 	}
@@ -115,7 +116,8 @@ func TestTheNextProcessStaysWithdrawnWhileItMeasures(t *testing.T) {
 	m.cut(n, true, false)
 	m.run(5 * time.Second)
 	n.tracker, n.inbox = newTracker(n.name, true, m.now), map[string][]letter{}
-	if m.run(time.Minute); n.changes != 1 || !n.state.Withdrawn {
+	m.run(time.Minute)
+	if n.changes != 1 || !n.state.Withdrawn {
 		t.Errorf("%d changes, withdrawn: %t", n.changes, n.state.Withdrawn)
 	}
 }

@@ -192,7 +192,8 @@ func (p *Prober) routeIn(vrf int, to, from netip.Addr) (h hop, err error) {
 	}
 	r := routes[0]
 	if p.links[r.LinkIndex] == nil {
-		if p.links[r.LinkIndex], err = p.kernel.LinkByIndex(r.LinkIndex); err != nil {
+		p.links[r.LinkIndex], err = p.kernel.LinkByIndex(r.LinkIndex)
+		if err != nil {
 			return h, fmt.Errorf("the route to %s has no interface", to)
 		}
 	}
@@ -219,7 +220,8 @@ func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
 				continue
 			}
 			for _, h := range append(p.unlinkedHops(vrf, to, vip), h) {
-				if h.path = [...]string{"gateway4", "gateway6"}[i]; !slices.Contains(hops, h) {
+				h.path = [...]string{"gateway4", "gateway6"}[i]
+				if !slices.Contains(hops, h) {
 					hops = append(hops, h)
 				}
 			}

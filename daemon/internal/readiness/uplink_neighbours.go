@@ -239,7 +239,8 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 }
 
 func (g *group) sent(hosts []netip.Addr, now time.Time) {
-	if g.unanswered++; g.unanswered == 1 {
+	g.unanswered++
+	if g.unanswered == 1 {
 		g.first = now
 	}
 	g.hosts, g.last = hosts, now

@@ -101,7 +101,8 @@ func TestAGatewayThatFallsSilentIsAFault(t *testing.T) {
 				route = "-4 route add default via inet6 " + c.gateway + " dev eth0" // RFC 8950
 			}
 			s.ip(s.router, "addr replace "+c.gateway+c.network+" dev eth0")
-			if s.ip(s.node, route); !s.await(targets, "").routed[c.vip] {
+			s.ip(s.node, route)
+			if !s.await(targets, "").routed[c.vip] {
 				t.Error("the default route is not found")
 			}
 			s.ip(s.router, "addr flush dev eth0")
@@ -220,7 +221,8 @@ func TestRoutesAreLookedUpInTheirVRF(t *testing.T) {
 	if s.prober.Routable(backend, netip.Addr{}) {
 		t.Error("a process outside the VRF has a route to a backend in it")
 	}
-	if s.prober.vrf = s.prober.replyVRF(targets); !s.prober.Routable(backend, netip.Addr{}) {
+	s.prober.vrf = s.prober.replyVRF(targets)
+	if !s.prober.Routable(backend, netip.Addr{}) {
 		t.Error("a process in the VRF has no route to a backend in it")
 	}
 	s.ip(s.router, "addr flush dev eth0")
@@ -238,7 +240,8 @@ func TestRepliesAfterAPauseDoNotPassAtOnce(t *testing.T) {
 		}
 		now = now.Add(500 * time.Millisecond)
 		g.evaluate(1, replies, now)
-		if got = append(got, '-'); g.passed.Equal(g.last) {
+		got = append(got, '-')
+		if g.passed.Equal(g.last) {
 			got[len(got)-1] = '+'
 		}
 	}

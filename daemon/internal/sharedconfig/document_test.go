@@ -56,7 +56,8 @@ func TestASlowEditGetsItsTurn(t *testing.T) {
 	var overtaking sync.WaitGroup
 	defer overtaking.Wait()
 	_, err := s.nodes[0].Edit(t.Context(), Request{}, func(a *Attempt) error {
-		if attempts++; attempts == 1 {
+		attempts++
+		if attempts == 1 {
 			s.nodes[1].mustAdd("first")
 		} else {
 			overtaking.Go(func() { _, _ = s.nodes[1].add("last") })

@@ -104,7 +104,8 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 		case <-time.After(waitTime):
 		}
 		before := seen
-		if seen = r.o.Local().Revision; seen == before {
+		seen = r.o.Local().Revision
+		if seen == before {
 			return fmt.Errorf("%w: another edit on this node has not finished", ErrBusy)
 		}
 	}
@@ -300,10 +301,12 @@ func (e *editor) hasTurn(v view) bool {
 func (e *editor) queue(ctx context.Context, v view) (err error) {
 	if !slices.Contains(v.queue, e.ticket) {
 		e.entered++
-		if e.ticket, v.queue, err = e.session.enter(ctx, e.r.o.Node); err != nil {
+		e.ticket, v.queue, err = e.session.enter(ctx, e.r.o.Node)
+		if err != nil {
 			e.session.abandon()
 			e.ticket = ""
-			if e.queueFailures++; e.queueFailures >= maxFailures {
+			e.queueFailures++
+			if e.queueFailures >= maxFailures {
 				return noQuorum(err)
 			}
 			return nil // the next read waits for an election
@@ -419,7 +422,8 @@ func (a *Attempt) Lock(ctx context.Context, period time.Duration) error {
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(context.WithoutCancel(ctx)), requestTime)
 	defer cancel()
 	lease, err := a.view.client.Grant(ctx, int64(min(period+requestTime, lockLease).Seconds()))
-	if a.err = err; err == nil {
+	a.err = err
+	if err == nil {
 		holder := LockedError{a.r.o.Node, a.request.By, time.Now().Add(period)}
 		a.err = a.r.swap(ctx, a.view, clientv3.OpPut(a.r.keys.lock(), encode(holder), clientv3.WithLease(lease.ID)))
 	}

@@ -51,7 +51,8 @@ func (r *Replica) Run(ctx context.Context) {
 		if c, _, _ := r.o.Store.Client(); c != watched {
 			stop()
 			watch, cancel := context.WithCancel(ctx)
-			if watched, stop = c, cancel; c != nil {
+			watched, stop = c, cancel
+			if c != nil {
 				watches.Go(func() { r.runWatch(watch, c) })
 			}
 		}

@@ -144,7 +144,8 @@ func (r *Replica) addText(ctx context.Context, v *view) (err error) {
 	if v.headRev == 0 {
 		return nil
 	}
-	if v.head.Text, err = r.text(ctx, v.client, v.head.Entry); err == nil {
+	v.head.Text, err = r.text(ctx, v.client, v.head.Entry)
+	if err == nil {
 		r.newest.Store(&Document{v.head.Entry, v.head.Text})
 	}
 	return err
@@ -192,7 +193,8 @@ func (r *Replica) checkQuorum(ctx context.Context) error {
 }
 
 func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
-	if to.client, to.incarnation, err = r.o.Store.Client(); err != nil {
+	to.client, to.incarnation, err = r.o.Store.Client()
+	if err != nil {
 		return to, nil, err
 	}
 	res, err := to.client.Txn(ctx).Then(ranges...).Commit()

@@ -73,7 +73,8 @@ func (s *session) use() bool {
 func (s *session) leave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.users--; s.users == 0 {
+	s.users--
+	if s.users == 0 {
 		s.idle = time.AfterFunc(sessionIdle, s.end)
 	}
 }

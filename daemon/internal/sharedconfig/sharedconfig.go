@@ -161,7 +161,8 @@ func (r *Replica) Alone() bool {
 func (r *Replica) Status() api.StoreStatus {
 	status := r.o.Store.Status()
 	if s := r.State(); status.External {
-		if status.Quorum = s.Compared && s.Err == nil; s.Err != nil {
+		status.Quorum = s.Compared && s.Err == nil
+		if s.Err != nil {
 			status.Error = s.Err.Error()
 		}
 	} else if at := r.reached.Load(); at != nil && !status.Probed.IsZero() && at.After(status.Probed) {

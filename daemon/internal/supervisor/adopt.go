@@ -185,7 +185,8 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 		return foundWorker{}, err
 	}
 	if err = sv.identify(ctx, w, c, h); err == nil {
-		if w.record, err = sv.loadRecord(path, h); err != nil {
+		w.record, err = sv.loadRecord(path, h)
+		if err != nil {
 			w.pidfd.Close()
 		}
 	}
@@ -226,7 +227,8 @@ func KillAll(runDir string) (killed int, err error) {
 	errs := []error{err}
 	for _, path := range paths {
 		pid, err := kill(path)
-		if errs = append(errs, err); err != nil {
+		errs = append(errs, err)
+		if err != nil {
 			continue
 		}
 		if pid != 0 {

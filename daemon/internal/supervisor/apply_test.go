@@ -33,7 +33,8 @@ func TestManyFilesReachEveryWorkerAndTheNextSupervisor(t *testing.T) {
 		seen := map[int]bool{}
 		for range 32 {
 			a := request(t, fmt.Sprintf("127.0.0.1:%d", port))
-			if seen[a.PID] = true; a.Files != size {
+			seen[a.PID] = true
+			if a.Files != size {
 				t.Fatalf("%s: worker %s has %d bytes of files, want %d", when, a.Worker, a.Files, size)
 			}
 		}

@@ -233,7 +233,8 @@ func TestTheFirstWorkersPurgeBeforeTheyGetSlots(t *testing.T) {
 		}
 		apply(t, sv, u)
 	}
-	if request(t, fmt.Sprintf("127.0.0.1:%d", port)); calls != 1 {
+	request(t, fmt.Sprintf("127.0.0.1:%d", port))
+	if calls != 1 {
 		t.Errorf("got %d calls, want one for the first workers", calls)
 	}
 }

@@ -146,7 +146,8 @@ func (sv *Supervisor) datagramBind(name netip.AddrPort) *datagramBind {
 func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors []int) *datagramBind {
 	b := &datagramBind{name: name, actual: actual}
 	var err error
-	if b.steering, err = reuseport.Open(descriptors); err != nil && descriptors != nil {
+	b.steering, err = reuseport.Open(descriptors)
+	if err != nil && descriptors != nil {
 		sv.options.Log.Warn("HTTP/3 connections of old workers may end, because this lbd cannot steer their packets", "bind", name, "err", err)
 		b.steering, err = reuseport.Open(nil)
 	}
@@ -204,7 +205,8 @@ func (b *datagramBind) openSocket() (fd int, number uint16, err error) {
 	if err != nil {
 		return -1, 0, listen.ExplainBind(listen.Endpoint{Bind: b.actual, Datagrams: true}, err)
 	}
-	if b.actual, err = listen.LocalAddr(fd); err == nil && b.steering != nil {
+	b.actual, err = listen.LocalAddr(fd)
+	if err == nil && b.steering != nil {
 		number, err = b.steering.Add(fd)
 	}
 	if err != nil {

@@ -22,7 +22,8 @@ func obedientConn(t *testing.T, ops chan<- string) *control.Conn {
 	for i, fd := range fds {
 		f := os.NewFile(uintptr(fd), "control")
 		c, err := net.FileConn(f)
-		if f.Close(); err != nil {
+		f.Close()
+		if err != nil {
 			t.Fatal(err)
 		}
 		ends[i] = control.NewConn(c.(*net.UnixConn))

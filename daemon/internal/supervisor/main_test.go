@@ -242,7 +242,8 @@ func (e *echo) accept(listener string, fd int, a acceptor) {
 	defer unix.Close(a.wake)
 	for {
 		ready := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}, {Fd: int32(a.wake), Events: unix.POLLIN}}
-		if unix.Poll(ready, -1); ready[1].Revents != 0 {
+		unix.Poll(ready, -1)
+		if ready[1].Revents != 0 {
 			return
 		}
 		if ready[0].Revents&unix.POLLHUP != 0 { // a stopped socket is always ready

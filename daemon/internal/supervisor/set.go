@@ -175,7 +175,8 @@ func (sv *Supervisor) attach(ctx context.Context, w *worker) error {
 	flight := w.openFlightRecorder(ctx, h.Flight, w.set.threads)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if w.flight = flight; w.gone() { // handleExit may have run already
+	w.flight = flight
+	if w.gone() { // handleExit may have run already
 		w.closeFlight()
 	}
 	return nil

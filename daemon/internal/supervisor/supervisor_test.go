@@ -673,7 +673,8 @@ func TestAWorkerThatCrashesRepeatedlyRestartsLater(t *testing.T) {
 			spread = spread || c[1].State == "down" && len(c[0].Slots) == 4
 			return isReady(c[1]) && c[1].PID != victim
 		})
-		if down = time.Since(began); i > 1 && !spread {
+		down = time.Since(began)
+		if i > 1 && !spread {
 			t.Errorf("crash %d: the other worker never had all slots in %v", i+1, down)
 		}
 		if got := request(t, addr); got.PID == victim {

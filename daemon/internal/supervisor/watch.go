@@ -235,7 +235,8 @@ func (sv *Supervisor) runPing(w *worker) {
 			return
 		}
 		idle := sv.ping(w)
-		if interval = pingInterval; idle > 0 {
+		interval = pingInterval
+		if idle > 0 {
 			interval = idleInterval
 		}
 		if begin := time.Now(); begin.After(next) && (begin.Sub(last) > min(idle, idlePullInterval) || sv.hasConnections(w)) {

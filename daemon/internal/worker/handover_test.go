@@ -38,7 +38,8 @@ func numberOf(h *proxy.Handover) uint32 { return h.Clients[0].H1.Requests }
 func (h *fakeHandoverServer) Export(reads proxy.Formats, give func(*proxy.Handover)) {
 	var all []*proxy.Handover
 	h.do(func() {
-		if h.over = false; reads != 0 {
+		h.over = false
+		if reads != 0 {
 			all, h.waiting, h.reads = h.waiting, nil, reads
 		}
 	})
@@ -226,7 +227,8 @@ func TestAConnectionHasOneHolderAfterAFailedReply(t *testing.T) {
 	all, text := g.nextBatch(proxy.SupportedFormats)
 	startReceiver(mutePair{b}, to)
 	err := g.send(a, all, text, time.Minute)
-	if to.do(func() {}); len(from.waiting) != 1 || len(to.imported) != 0 || to.cancelled != 1 {
+	to.do(func() {})
+	if len(from.waiting) != 1 || len(to.imported) != 0 || to.cancelled != 1 {
 		t.Errorf("the sender has %d connections, the receiver %d: %v", len(from.waiting), len(to.imported), err)
 	}
 }

@@ -76,8 +76,11 @@ func restrictFiles(abi int, g Grants) error {
 	}
 	if abi >= threadsABI {
 		_, _, errno = unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, rules, unix.LANDLOCK_RESTRICT_SELF_TSYNC, 0)
-	} else if _, _, errno = syscall.AllThreadsSyscall(unix.SYS_LANDLOCK_RESTRICT_SELF, rules, 0, 0); errno == unix.ENOTSUP {
-		return errCgo
+	} else {
+		_, _, errno = syscall.AllThreadsSyscall(unix.SYS_LANDLOCK_RESTRICT_SELF, rules, 0, 0)
+		if errno == unix.ENOTSUP {
+			return errCgo
+		}
 	}
 	if errno != 0 {
 		return errno

@@ -235,7 +235,8 @@ func (pr Program) newProcess(id arguments) (*process, error) {
 	}
 	start := Start{Name: id.name(), Threads: id.threads, Log: log}
 	start.Flight, p.id.flight = newFlightRecorder(id.threads)
-	if start.Cache = inheritedCache(); start.Cache != nil {
+	start.Cache = inheritedCache()
+	if start.Cache != nil {
 		p.id.cache = control.FDCache
 		start.Disks, p.id.disks = inheritedDisks()
 	}

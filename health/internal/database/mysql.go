@@ -212,7 +212,8 @@ func (m *mysql) isPrimary() (bool, error) {
 	var packets [5][]byte // number of columns, column, EOF, row, EOF
 	for i := range packets {
 		var err error
-		if packets[i], err = m.receive(); err != nil {
+		packets[i], err = m.receive()
+		if err != nil {
 			return false, err
 		}
 	}

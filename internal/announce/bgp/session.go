@@ -103,7 +103,8 @@ func (s *Session) send(m *bgp.BGPMessage) {
 
 // Written removes the first n bytes from Output, once they have been sent.
 func (s *Session) Written(n int) {
-	if s.Output = s.Output[n:]; len(s.Output) == 0 {
+	s.Output = s.Output[n:]
+	if len(s.Output) == 0 {
 		s.Output = nil
 	}
 }

@@ -135,7 +135,8 @@ func (a *Announcer) assign() {
 
 func (a *Announcer) readHost() (_ *netdev.Host, err error) {
 	if a.monitor == nil {
-		if a.monitor, err = netdev.Watch(netdev.Interfaces); err != nil {
+		a.monitor, err = netdev.Watch(netdev.Interfaces)
+		if err != nil {
 			return nil, err
 		}
 	}

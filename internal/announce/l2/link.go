@@ -52,10 +52,12 @@ func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 	}
 	l.close()
 	l.index = iface.Index
-	if l.frames, err = openFrames(l.index); err != nil {
+	l.frames, err = openFrames(l.index)
+	if err != nil {
 		return false, fmt.Errorf("receive ARP on %s: %w", l.name, err)
 	}
-	if l.icmp, err = openICMP(l.index); err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {
+	l.icmp, err = openICMP(l.index)
+	if err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {
 		return true, fmt.Errorf("receive neighbour discovery on %s: %w", l.name, err)
 	}
 	return true, nil

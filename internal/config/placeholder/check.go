@@ -51,7 +51,8 @@ func (t *Template) Problem(groups []string, nearest func(word string, candidates
 			return "the path of the route has no group " + v.Name,
 				"write match: { path: \"~^/old/(.*)\" }; each path of a list needs the group"
 		default:
-			if hint = foreign[v.Name]; hint == "" {
+			hint = foreign[v.Name]
+			if hint == "" {
 				hint = nearest(v.Name, candidates(v.Name, groups))
 			}
 			if hint == "" {

@@ -61,7 +61,8 @@ func (m *maglev) fill(candidates []Candidate) {
 				t.slot = (t.slot + t.step) % tableSize
 			}
 			claimed[t.slot], m.table[t.slot] = true, uint16(t.i)
-			if filled++; filled == tableSize {
+			filled++
+			if filled == tableSize {
 				return
 			}
 		}

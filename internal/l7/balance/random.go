@@ -60,7 +60,8 @@ func newAlias(weight []uint64) alias {
 		s, l := small[len(small)-1], large[len(large)-1]
 		small = small[:len(small)-1]
 		a.keep[s], a.other[s] = share(left[s], total), l
-		if left[l] -= total - left[s]; left[l] < total {
+		left[l] -= total - left[s]
+		if left[l] < total {
 			large = large[:len(large)-1]
 			small = append(small, l)
 		}

@@ -50,7 +50,8 @@ func (t *Turns) next(r *roundRobin, o *PickOptions) uint64 {
 	default:
 		return r.take(1, o.Random)
 	}
-	if own.lastPick = o.Now; paused {
+	own.lastPick = o.Now
+	if paused {
 		if own.picks > maxRun { // drop the rest of a long run, which would put occasional requests out of order
 			own.next = own.end
 		}

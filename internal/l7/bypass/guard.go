@@ -82,7 +82,8 @@ func conditionalGuards(owner guard, filters []config.FilterSpec) (all []*guard) 
 			continue
 		}
 		exceptions, entries := *f, f.When
-		if exceptions.When = nil; len(entries) == 0 {
+		exceptions.When = nil
+		if len(entries) == 0 {
 			entries = []config.Match{{}}
 		}
 		for _, when := range entries {

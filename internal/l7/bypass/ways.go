@@ -182,7 +182,8 @@ func (s *search) earlierRoutes(g *guard) {
 			continue
 		}
 		if scope == nil {
-			if scope, s.err = route.NewRule(&config.Route{Match: config.Match{Conditions: g.match.Conditions}}, 0, nil, s.router.Networks); s.err != nil {
+			scope, s.err = route.NewRule(&config.Route{Match: config.Match{Conditions: g.match.Conditions}}, 0, nil, s.router.Networks)
+			if s.err != nil {
 				return
 			}
 		}
@@ -248,7 +249,8 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 	if !ok || len(rule.Config.Match.Client) > 0 {
 		return outcome{}, ""
 	}
-	if r.method, r.client = target.method, target.client; len(rule.Config.Match.Host) == 0 {
+	r.method, r.client = target.method, target.client
+	if len(rule.Config.Match.Host) == 0 {
 		r.host = target.host
 	}
 	for _, source := range s.samples(slices.Concat(rule.Config.Match.Paths(), rewrittenPaths(rule.Config))) {

@@ -77,7 +77,8 @@ func (ca *Cache) IndexOf(s *engine.Snapshot) *index {
 			}
 		}
 	}
-	if x.KeyEnds = x.cacheKeyEnds(); s.Config.Cluster != nil && s.Config.Cache.Share {
+	x.KeyEnds = x.cacheKeyEnds()
+	if s.Config.Cluster != nil && s.Config.Cache.Share {
 		x.NodeRoutes = x.routesForNodes()
 	}
 	ca.index.Store(x)

@@ -101,7 +101,8 @@ func (f *fetch) stopStoring() {
 	f.fill = nil
 	f.flight.progress()
 	f.sendDirect(r, f.pending, f.bodyEnded)
-	if f.pending = f.pending[:0]; f.x == nil {
+	f.pending = f.pending[:0]
+	if f.x == nil {
 		f.close()
 		return
 	}

@@ -70,7 +70,8 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 		default:
 			r := c.newReader(x)
 			r.explains = true
-			if r.explain(i); x.Filters()[c.place].Skipped {
+			r.explain(i)
+			if x.Filters()[c.place].Skipped {
 				i.answer(telemetry.CachePass, "the request skips the cache filter because of its when or unless")
 			}
 		}
@@ -231,7 +232,8 @@ func variantText(head []byte) (fields []string) {
 	for name := range strings.SplitSeq(names, ",") {
 		var value string
 		value, values, _ = strings.Cut(values, "\n")
-		switch value = strings.Trim(value, "=,"); {
+		value = strings.Trim(value, "=,")
+		switch {
 		case value == "":
 			value = "(none)"
 		case name == "cookie" || name == "authorization":

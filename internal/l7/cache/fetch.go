@@ -140,7 +140,8 @@ func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
 		}
 	}
 	fields := httpcache.AppendFetch(t.fields[:0], &f.query, conditions)
-	if f.opens = r.opensPart(refreshes); f.opens {
+	f.opens = r.opensPart(refreshes)
+	if f.opens {
 		fields = append(fields, l7.Field{Name: "Range", Value: r.firstSlice()})
 	}
 	f.copyRequest(r.request, fields)
@@ -220,7 +221,8 @@ func (f *fetch) RunLater() {
 func (f *fetch) begin() {
 	t := f.thread
 	r := engine.Internal{Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total}
-	if f.owner.node = f.selectOwner(); f.owner.node != nil {
+	f.owner.node = f.selectOwner()
+	if f.owner.node != nil {
 		f.addressOwner(&r)
 	} else {
 		r.Route, r.Pool, r.Filters, r.Mirror, r.Parsed = f.route, f.pool, &f.cache.inner, f.mirror, f.parsed
@@ -269,7 +271,8 @@ func (f *fetch) SendHead(res *l7.Response, end bool) {
 	}
 	switch {
 	case f.direct:
-		if f.takeDirect(res); end {
+		f.takeDirect(res)
+		if end {
 			f.SendBody(nil, true)
 		}
 	case f.owner.rest:

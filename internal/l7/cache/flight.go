@@ -146,7 +146,8 @@ func (w *flight) Expired(timer *loop.Timer) {
 		return
 	}
 	last := w.seen
-	if w.seen = w.store.Progress([]byte(w.key), w.thread.Loop.Time()); w.seen == last && last.Running() {
+	w.seen = w.store.Progress([]byte(w.key), w.thread.Loop.Time())
+	if w.seen == last && last.Running() {
 		w.thread.Loop.Set(&w.timer, cachePoll, w)
 		return
 	}

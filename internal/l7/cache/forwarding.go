@@ -75,7 +75,8 @@ func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
 // Forwarded has several pairs (RFC 7239 section 4).
 func appendWithoutAddress(dst []byte, name, item string) []byte {
 	pairs := httpfield.EqualFold(name, "forwarded")
-	if item = strings.Trim(item, " \t"); item == "" || !pairs && isAddress(item) {
+	item = strings.Trim(item, " \t")
+	if item == "" || !pairs && isAddress(item) {
 		return dst
 	}
 	if !pairs {

@@ -96,7 +96,8 @@ func readFields(fields []l7.Field, text []byte) ([]l7.Field, bool) {
 			return fields, false
 		}
 		name, value := int(binary.LittleEndian.Uint16(text)), int(binary.LittleEndian.Uint32(text[2:]))
-		if text = text[6:]; len(text) < name+value {
+		text = text[6:]
+		if len(text) < name+value {
 			return fields, false
 		}
 		fields = append(fields, l7.Field{

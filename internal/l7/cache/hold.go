@@ -174,7 +174,8 @@ func (r *Reader) preload(now time.Time) bool {
 	}
 	b.preloading = true
 	if start, _ := b.Object.Bounds(b.held.at); !b.slice.is(start) {
-		if b.preloads--; b.preloads < 0 && r.resumable() {
+		b.preloads--
+		if b.preloads < 0 && r.resumable() {
 			b.held.done, b.held.gaps = true, true
 			r.begin(now)
 			return true
@@ -289,7 +290,8 @@ func (h *heldBody) sent(offset int64) {
 		return
 	}
 	h.releasePiece(&h.pieces[h.first])
-	if h.first++; h.first*2 > len(h.pieces) { // the list of an endless body must not grow
+	h.first++
+	if h.first*2 > len(h.pieces) { // the list of an endless body must not grow
 		h.pieces, h.first = append(h.pieces[:0], h.pieces[h.first:]...), 0
 	}
 }
@@ -305,7 +307,8 @@ func (h *heldBody) Release() {
 	if h.counts != nil {
 		h.counts.unpin(h.network, h.head)
 	}
-	if *h = (heldBody{pieces: h.pieces[:0]}); cap(h.pieces) > maxKeptPieces {
+	*h = (heldBody{pieces: h.pieces[:0]})
+	if cap(h.pieces) > maxKeptPieces {
 		h.pieces = nil
 	}
 }

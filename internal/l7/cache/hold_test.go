@@ -51,7 +51,8 @@ func TestAFetchPausesItsBackendOnlyWithATimerThatResumesIt(t *testing.T) {
 	if f.Buffered() > engine.HighWater {
 		t.Error("the backend is paused without a timer")
 	}
-	if f.pauseForStore(); f.Buffered() <= engine.HighWater || !f.timer.Armed() {
+	f.pauseForStore()
+	if f.Buffered() <= engine.HighWater || !f.timer.Armed() {
 		t.Errorf("after the next piece: %d bytes count as buffered, and the timer is set: %v", f.Buffered(), f.timer.Armed())
 	}
 }

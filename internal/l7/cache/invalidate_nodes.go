@@ -139,10 +139,13 @@ func (s *invalidationSender) send(n *peers.Node) {
 		delete(s.busyUntil, n.Name)
 		if executed {
 			s.store.Confirm(n.Name, upTo)
-		} else if n.Delivery.Failed(cursor, t.Loop.Now()); n.Delivery.IsDown(cursor) {
-			s.busyUntil[n.Name] = t.Loop.Now() + downPause
 		} else {
-			s.busyUntil[n.Name] = t.Loop.Now() + retryPause
+			n.Delivery.Failed(cursor, t.Loop.Now())
+			if n.Delivery.IsDown(cursor) {
+				s.busyUntil[n.Name] = t.Loop.Now() + downPause
+			} else {
+				s.busyUntil[n.Name] = t.Loop.Now() + retryPause
+			}
 		}
 		s.schedule(t, s.store)
 	})

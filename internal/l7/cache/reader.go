@@ -175,7 +175,8 @@ func (r *Reader) prepare() *l7.Error {
 		r.urlEnd = len(r.key)
 		return nil
 	}
-	if x.SetPool(x.ChoosePool()); x.Pool() == nil {
+	x.SetPool(x.ChoosePool())
+	if x.Pool() == nil {
 		return &l7.Error{Status: 503, Reason: lb.NoHealthyBackend}
 	}
 	if r.cache.edits {

@@ -124,7 +124,8 @@ func (r *Reader) begin(now time.Time) {
 		r.readAlong()
 	}
 	number := x.Serial
-	if x.UpstreamHead(&r.response, false); x.Serial == number && !x.Finished && x.Upstream == r {
+	x.UpstreamHead(&r.response, false)
+	if x.Serial == number && !x.Finished && x.Upstream == r {
 		r.send()
 	}
 }
@@ -302,7 +303,8 @@ func (r *Reader) sendPart(part cachestore.Slice, whole bool) {
 		b.held.sent(b.offset)
 		return
 	}
-	if p = p[:min(len(p), cacheChunk)]; hashes {
+	p = p[:min(len(p), cacheChunk)]
+	if hashes {
 		b.sent.add(b.offset, p)
 	}
 	b.offset += int64(len(p))

@@ -64,7 +64,8 @@ type pinCounts struct {
 // pin counts a pin on a segment, and reports whether it is the only one.
 func (c *pinCounts) pin(network networkIndex, segment int) (first bool) {
 	c.byNetwork[network].Add(1)
-	if first = c.bySegment[segment%len(c.bySegment)].Add(1) == 1; first {
+	first = c.bySegment[segment%len(c.bySegment)].Add(1) == 1
+	if first {
 		c.Total.Add(1)
 	}
 	return first
@@ -113,7 +114,8 @@ func (f *fetch) countIn(counts *clientCounts) {
 	if f.counted != nil {
 		f.counted.add(f.network, -1)
 	}
-	if f.counted = counts; counts != nil {
+	f.counted = counts
+	if counts != nil {
 		counts.add(f.network, 1)
 	}
 }

@@ -216,7 +216,8 @@ func (f *fetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bo
 		f.give(o)
 		return
 	}
-	if o.Release(); r != nil {
+	o.Release()
+	if r != nil {
 		r.starts = maxStarts // another validation would have the same result
 	}
 }
@@ -303,7 +304,8 @@ func (f *fetch) place(res *httpcache.Response) (*cachestore.Fill, httpcache.Reas
 	}
 	fill := f.claim
 	if !bytes.Equal(key, f.key) {
-		if fill = f.replace(key); fill == nil {
+		fill = f.replace(key)
+		if fill == nil {
 			return nil, httpcache.Full // another request is fetching that key
 		}
 		fill.Continues(f.claim)
@@ -364,7 +366,8 @@ func (f *fetch) removeVariant(url []byte) {
 		if isStored(state) && o.Expires().After(f.since) {
 			hits = o.Hits()
 		}
-		if o.Release(); hits < fewest {
+		o.Release()
+		if hits < fewest {
 			victim, fewest = i, hits
 		}
 	}

@@ -16,7 +16,8 @@ func (f *fetch) append(p []byte, end bool) {
 	f.bodyEnded = end
 	if len(f.pending) == 0 {
 		var ok bool
-		if p, ok = f.write(p); !ok {
+		p, ok = f.write(p)
+		if !ok {
 			return
 		}
 		f.fullSince = l.Now()

@@ -230,7 +230,8 @@ func (d *Disk) load(hash, place uint64) ([]byte, error) {
 			return nil, fmt.Errorf("read: %w", err)
 		}
 	}
-	if p = p[:end]; checksum(p) != binary.LittleEndian.Uint32(p) {
+	p = p[:end]
+	if checksum(p) != binary.LittleEndian.Uint32(p) {
 		return nil, ErrDamaged
 	}
 	d.counts[ReadBytes].Add(uint64(end))

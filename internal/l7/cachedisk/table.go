@@ -72,7 +72,8 @@ func (d *Disk) readTable(segment uint64) (table, error) {
 			return table{}, err
 		}
 	}
-	if p = p[:end]; crc32.Checksum(p[4:], castagnoli) != binary.LittleEndian.Uint32(p) {
+	p = p[:end]
+	if crc32.Checksum(p[4:], castagnoli) != binary.LittleEndian.Uint32(p) {
 		return table{}, ErrDamaged
 	}
 	for p = p[tableHeader:]; len(p) > 0; p = p[entrySize:] {

@@ -422,7 +422,8 @@ func (c *worker) send(o Object, key int) error {
 			}
 			at += m
 		}
-		if pattern(want, seed, 0); !bytes.Equal(got, want) {
+		pattern(want, seed, 0)
+		if !bytes.Equal(got, want) {
 			panic(fmt.Sprintf("key %d: wrong bytes waited in a socket", key))
 		}
 		unix.Close(pair[0])

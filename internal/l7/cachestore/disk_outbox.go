@@ -60,7 +60,8 @@ func (d *disk) writeAtExit() {
 	}
 	defer d.s.use(func() { d.s.unlock(lock) })
 	var o savedOutbox
-	if d.s.use(func() { o = d.s.copyOutbox() }); o != nil {
+	d.s.use(func() { o = d.s.copyOutbox() })
+	if o != nil {
 		_ = d.WriteHeader(o, outboxPlace) // the disk reports its errors
 	}
 }

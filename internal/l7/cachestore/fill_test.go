@@ -137,12 +137,14 @@ func TestARefusedKeyIsNotFetchedUntilItsTime(t *testing.T) {
 	if _, state := s.Find([]byte(page), now.Add(3*time.Minute)); state != Missing {
 		t.Errorf("after 3 minutes: %v, want missing", state)
 	}
-	if f, _ = w.Begin([]byte(page), now.Add(3*time.Minute)); f == nil {
+	f, _ = w.Begin([]byte(page), now.Add(3*time.Minute))
+	if f == nil {
 		t.Fatal("after 3 minutes no caller may fetch the key")
 	}
 	f.Refuse(now.Add(time.Hour), 0)
 	s.Accept([]byte(page))
-	if f, _ = w.Begin([]byte(page), now); f == nil {
+	f, _ = w.Begin([]byte(page), now)
+	if f == nil {
 		t.Fatal("no caller may fetch an accepted key")
 	}
 	f.Break()
@@ -193,7 +195,8 @@ func TestAFailedRefreshLeavesTheObject(t *testing.T) {
 	o, _ := s.Find([]byte(page), time.Now())
 	w.Refresh(o, time.Now()).Break()
 	wantStored(t, s, page, []byte("old"))
-	if o, _ = s.Find([]byte(page), time.Now()); o.Refreshing() {
+	o, _ = s.Find([]byte(page), time.Now())
+	if o.Refreshing() {
 		t.Error("the object still has a refresh")
 	}
 	o.Release()

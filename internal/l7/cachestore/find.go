@@ -59,7 +59,8 @@ func (s *Store) resolve(lane uint8, at *atomic.Uint64, e entry, hash uint64, key
 		case kindStored:
 			o, valid, changed := s.pin(lane, at, e)
 			if changed {
-				if e = entry(at.Load()); !e.matches(hash) {
+				e = entry(at.Load())
+				if !e.matches(hash) {
 					return Missing, Object{}
 				}
 				continue
@@ -97,7 +98,8 @@ func (s *Store) pin(lane uint8, at *atomic.Uint64, e entry) (o Object, valid, ch
 		pins.Add(^uint32(0))
 		return Object{}, false, true
 	}
-	if o, valid = s.object(segment, e.offset()); !valid {
+	o, valid = s.object(segment, e.offset())
+	if !valid {
 		pins.Add(^uint32(0))
 	}
 	o.lane = lane

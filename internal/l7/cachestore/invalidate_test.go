@@ -85,7 +85,8 @@ func TestAFullBucketLosesNoInvalidation(t *testing.T) {
 		done.Go(func() {
 			for i := range uint64(2000) {
 				place := (i*4 + g) % 61 << timeBits
-				if b.raise(place, i+1); b.latest(place) <= i {
+				b.raise(place, i+1)
+				if b.latest(place) <= i {
 					t.Errorf("the time %d is lost", i+1)
 					return
 				}
@@ -159,7 +160,8 @@ func TestTheOutboxKeepsNamesUntilItOverflows(t *testing.T) {
 	}
 	done.Wait()
 	names, upTo, lost := s.Unconfirmed("a", 5000)
-	if slices.Sort(names); len(slices.Compact(names)) != 4000 || upTo != 4000 || lost {
+	slices.Sort(names)
+	if len(slices.Compact(names)) != 4000 || upTo != 4000 || lost {
 		t.Fatalf("%d names up to %d, lost: %t", len(names), upTo, lost)
 	}
 	s.Confirm("a", upTo)

@@ -28,7 +28,8 @@ func TestThePinsOfAThreadKeepASegmentUntilItsProcessEnds(t *testing.T) {
 	if own, first := s.pinCount(3, o.segment).Load(), s.pinCount(0, o.segment).Load(); own != 1 || first != 0 || !other.pinned(o.segment) {
 		t.Fatalf("the thread has %d pins and the first one %d", own, first)
 	}
-	if part.Release(); other.pinned(o.segment) {
+	part.Release()
+	if other.pinned(o.segment) {
 		t.Fatal("a released segment is pinned")
 	}
 

@@ -84,7 +84,8 @@ func (m *model) content(t *rapid.T, f *Fill) modelObject {
 	}
 	for at := 0; at < size; {
 		n, err := f.Append(o.body[at:min(size, at+200_000)])
-		if at += n; err == ErrFull {
+		at += n
+		if err == ErrFull {
 			f.w.s.maintain()
 		} else if err != nil {
 			t.Fatal(err)

@@ -100,7 +100,8 @@ func TestARefreshDoesNotBringAPurgedObjectBack(t *testing.T) {
 	kept, _ := w.Refresh(o, time.Now()).Keep(nil, Meta{})
 	kept.Release()
 	o, state := s.Find([]byte(page), time.Now())
-	if o.Release(); state != Missing {
+	o.Release()
+	if state != Missing {
 		t.Errorf("the purged object is %v, want missing", state)
 	}
 }

@@ -149,7 +149,8 @@ func (w *Writer) create(b blank, head []byte, m Meta) (part, error) {
 	shape := shapeOf(len(b.key), len(m.Tags), len(head))
 	p := part{reserved: roundUp(int64(shape.body)+b.inline, unit)}
 	var ok bool
-	if p.g, p.offset, ok = w.allocate(p.reserved); !ok {
+	p.g, p.offset, ok = w.allocate(p.reserved)
+	if !ok {
 		w.s.header.refused.Add(1)
 		return part{}, ErrFull
 	}
@@ -205,7 +206,8 @@ func (w *Writer) copyOn(o Object) (part, bool) {
 	body := o.body()
 	p := part{reserved: roundUp(int64(o.shape.body)+int64(len(body)), unit), written: int64(len(body))}
 	var ok bool
-	if p.g, p.offset, ok = w.allocate(p.reserved); !ok {
+	p.g, p.offset, ok = w.allocate(p.reserved)
+	if !ok {
 		return part{}, false
 	}
 	p.Object = w.s.objectAt(p.g.number, p.offset, o.shape, uint32(len(body)))

@@ -87,14 +87,16 @@ func (s *Server) AdmitsSame(other *Server) bool {
 
 // verifyClients makes the listener request client certificates.
 func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
-	if s.config.ClientAuth = tls.RequireAndVerifyClientCert; c.ClientAuth == "optional" {
+	s.config.ClientAuth = tls.RequireAndVerifyClientCert
+	if c.ClientAuth == "optional" {
 		s.config.ClientAuth = tls.VerifyClientCertIfGiven
 	}
 	// Unlike VerifyPeerCertificate, it also runs for resumed sessions.
 	s.config.VerifyConnection = func(state tls.ConnectionState) error { return s.Admits(tlsconn.SecurityOf(state)) }
 	s.config.WrapSession, s.config.UnwrapSession = s.wrapSession, s.unwrapSession
 	s.clientFiles = r.Digest(c.ClientCA, c.ClientCRL)
-	if s.config.ClientCAs, err = r.pool(c.ClientCA); err != nil || c.ClientCRL == "" {
+	s.config.ClientCAs, err = r.pool(c.ClientCA)
+	if err != nil || c.ClientCRL == "" {
 		return err
 	}
 	s.revoked, err = r.revoked(c.ClientCRL, c.ClientCA)

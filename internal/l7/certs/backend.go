@@ -55,7 +55,8 @@ func (r *Files) ClientConfig(c *config.ClientTLS, protocol config.PoolProtocol, 
 	cfg.ClientSessionCache = tls.NewLRUClientSessionCache(sessionCacheSize)
 	var err error
 	if name := caFile(c); name != "" {
-		if cfg.RootCAs, err = r.pool(name); err != nil {
+		cfg.RootCAs, err = r.pool(name)
+		if err != nil {
 			return nil, err
 		}
 	}

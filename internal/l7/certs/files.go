@@ -132,7 +132,8 @@ func (r *Files) pool(name string) (*x509.CertPool, error) {
 // revoked returns the certificates in a file of revocation lists, which the CAs of another file have signed.
 func (r *Files) revoked(name, cas string) (found certfile.CRLs, err error) {
 	id := r.Digest(name, cas)
-	if found = r.current.lists[id]; found == nil {
+	found = r.current.lists[id]
+	if found == nil {
 		found = r.old.lists[id]
 	}
 	if found == nil {

@@ -57,7 +57,8 @@ func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, w
 	known := r.names[name]
 	switch {
 	case known == nil || now.Sub(known.since) >= requestAgain:
-		if known = r.remember(name, c, now); known == nil {
+		known = r.remember(name, c, now)
+		if known == nil {
 			return nil
 		}
 		r.new.Add(name, c, maxRequested)

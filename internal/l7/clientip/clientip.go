@@ -65,7 +65,8 @@ func (p *Proxies) Client(peer netip.Addr, h []h1.Field) netip.Addr {
 			if !ok {
 				return addr
 			}
-			if addr, list = next, list[:max(comma, 0)]; !p.Contains(addr) {
+			addr, list = next, list[:max(comma, 0)]
+			if !p.Contains(addr) {
 				return addr
 			}
 		}

@@ -35,7 +35,8 @@ func TestALeaseEndsWithoutARenewal(t *testing.T) {
 			t.Errorf("step %d: rejected is %t", i, got)
 		}
 	}
-	if g.expire(table, 0, true); len(g.All) != 0 {
+	g.expire(table, 0, true)
+	if len(g.All) != 0 {
 		t.Error("a proxy that drains keeps leases")
 	}
 }

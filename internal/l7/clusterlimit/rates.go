@@ -194,7 +194,8 @@ func (q *rateCheck) proceed(wait time.Duration) {
 	q.next++
 	if wait == 0 {
 		decided := false
-		if wait, decided = q.take(); !decided {
+		wait, decided = q.take()
+		if !decided {
 			q.thread.askOwner(q)
 			return
 		}

@@ -102,12 +102,14 @@ func (s *IdleStack[C]) takeNewest(usable func(C) bool) (none C, found bool) {
 func (s *IdleStack[C]) Evict(n *IdleCount, detach func(C)) (c C) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.returnPermits(n); len(s.conns) == 0 {
+	s.returnPermits(n)
+	if len(s.conns) == 0 {
 		return c
 	}
 	c = s.conns[0]
 	s.conns = slices.Delete(s.conns, 0, 1)
-	if n.permits.Add(-1); detach != nil {
+	n.permits.Add(-1)
+	if detach != nil {
 		detach(c)
 	}
 	return c

@@ -161,7 +161,8 @@ func (c *Permits) Await(w Waiters) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.setBusy(true); c.waiters == nil {
+	c.setBusy(true)
+	if c.waiters == nil {
 		c.node.signal()
 	}
 	c.waiters = new(w)
@@ -176,7 +177,8 @@ func (c *Permits) poll() bool {
 		c.waiters = nil
 	}
 	w := c.waiters
-	if c.waiting.set(c.table, w != nil); w == nil {
+	c.waiting.set(c.table, w != nil)
+	if w == nil {
 		c.starved.set(c.table, false)
 		c.setBusy(len(c.held) > 0)
 		return false
@@ -185,7 +187,8 @@ func (c *Permits) poll() bool {
 	// Keep the starved flag for one poll after room appears, or another process would take the permit before the waiter
 	// does.
 	c.starved.set(c.table, len(c.held) < share && (full || c.starved.isSet && c.wasFull))
-	if c.wasFull = full; !full {
+	c.wasFull = full
+	if !full {
 		w.Wake()
 	}
 	return true
@@ -201,8 +204,11 @@ func (c *Permits) setBusy(busy bool) {
 	defer c.node.mu.Unlock()
 	if !busy {
 		delete(c.node.busy, c)
-	} else if c.node.busy[c] = true; len(c.node.busy) == 1 {
-		c.node.signal()
+	} else {
+		c.node.busy[c] = true
+		if len(c.node.busy) == 1 {
+			c.node.signal()
+		}
 	}
 }
 
@@ -231,7 +237,8 @@ func (n *Node) Run(ctx context.Context) {
 		case <-n.wake:
 			time.Sleep(pollEvery) // bounds the rate of passes over all counts
 		}
-		if poll = nil; all {
+		poll = nil
+		if all {
 			n.mu.Lock()
 			waiting, settle = slices.AppendSeq(waiting[:0], maps.Keys(n.busy)), nil
 			n.mu.Unlock()
@@ -239,7 +246,8 @@ func (n *Node) Run(ctx context.Context) {
 				settle = time.After(settleEvery)
 			}
 		}
-		if waiting = slices.DeleteFunc(waiting, func(c *Permits) bool { return !c.poll() }); len(waiting) > 0 {
+		waiting = slices.DeleteFunc(waiting, func(c *Permits) bool { return !c.poll() })
+		if len(waiting) > 0 {
 			poll = time.After(pollEvery)
 		}
 	}

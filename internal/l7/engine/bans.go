@@ -43,7 +43,8 @@ func (b *Bans) Set(banned, allowed []netip.Prefix) (changed bool) {
 	if slices.Equal(banned, b.banned) && slices.Equal(allowed, b.allowed) {
 		return false
 	}
-	if b.banned, b.allowed = banned, allowed; len(banned) == 0 {
+	b.banned, b.allowed = banned, allowed
+	if len(banned) == 0 {
 		b.lists.Store(nil)
 		return false
 	}

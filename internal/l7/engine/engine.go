@@ -327,7 +327,8 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 // if the supervisor is a different version that uses another layout.
 func (en *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
-		if en.Limits, err = quota.Open(shared); err == nil {
+		en.Limits, err = quota.Open(shared)
+		if err == nil {
 			en.permits = connpool.NewNode(en.Limits)
 			return nil
 		}

@@ -133,7 +133,8 @@ func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
 
 // holdBody stores a piece of the body. The Request phases continue if one of them waits for it.
 func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
-	if x.body.Add(x.Thread.Loop, p, end, trailers); end && len(trailers) == 0 {
+	x.body.Add(x.Thread.Loop, p, end, trailers)
+	if end && len(trailers) == 0 {
 		x.Session.Request.Length = x.BytesIn
 	}
 	switch {

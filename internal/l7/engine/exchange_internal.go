@@ -76,7 +76,8 @@ func (t *Thread) Start(d InternalClient, r *Internal) {
 	x := t.NewExchange(d)
 	x.register(r.Request, cmp.Or(r.Parent.view, t.Engine.View.Load()))
 	x.joinTrace(r.Parent.trace)
-	if x.setRoute(r.Route); r.timeout != nil {
+	x.setRoute(r.Route)
+	if r.timeout != nil {
 		x.Timeout = *r.timeout
 	}
 	x.SetPool(r.Pool)

@@ -273,7 +273,8 @@ func (t *Thread) sweepAttempts() {
 			continue
 		}
 		x.followUpload()
-		switch x.watchConnection(); {
+		x.watchConnection()
+		switch {
 		case !x.countedInLoad:
 		case x.load.answeredAt > 0:
 			if x.load.isLong && now-x.load.answeredAt >= SweepEvery {
@@ -317,7 +318,8 @@ func (t *Thread) sweepDials() {
 	left := sweepAtOnce
 	for d := range t.Dials {
 		d.LimitUnacked()
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			return
 		}
 	}

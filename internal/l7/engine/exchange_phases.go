@@ -31,7 +31,8 @@ func (x *Exchange) requestPhases(k int) {
 		}
 		x.enteredFilters = i + 1
 		if f.Stage != nil {
-			if x.step, x.turnaround = k, i; f.Stage.Request(x) {
+			x.step, x.turnaround = k, i
+			if f.Stage.Request(x) {
 				return
 			}
 			x.turnaround = len(x.chain.Filters)
@@ -208,7 +209,8 @@ func (x *Exchange) responsePhases(k int) {
 		f := &x.chain.Filters[i]
 		x.currentFilter = i
 		if f.Response == nil {
-			if x.step = k; f.Stage.Response(x) {
+			x.step = k
+			if f.Stage.Response(x) {
 				return
 			}
 			continue

@@ -31,7 +31,8 @@ func (x *Exchange) sendResponseHead() {
 	end := x.headOnly
 	if x.generated {
 		end = len(res.Body) == 0
-		if res.Length = int64(len(res.Body)); res.Status == 304 {
+		res.Length = int64(len(res.Body))
+		if res.Status == 304 {
 			res.Length = -1 // a Content-Length in a 304 would have to match the 200 response (RFC 9110, section 8.6)
 		}
 		if x.Session.Request.Method == "HEAD" {
@@ -88,7 +89,8 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 		return
 	}
 	if serial := x.Serial; len(res.Body) > 0 {
-		if x.filterResponseBody(res.Body, false); x.Serial != serial || x.Finished {
+		x.filterResponseBody(res.Body, false)
+		if x.Serial != serial || x.Finished {
 			return // a filter failed
 		}
 	}
@@ -110,10 +112,12 @@ func (x *Exchange) sendInPieces(body []byte) {
 	const piece = HighWater / 2
 	x.unsentBody = nil
 	for serial := x.Serial; len(body) > piece; {
-		if x.filterResponseBody(body[:piece], false); x.Serial != serial || x.Finished {
+		x.filterResponseBody(body[:piece], false)
+		if x.Serial != serial || x.Finished {
 			return // a filter failed
 		}
-		if body = body[piece:]; x.Downstream.Buffered() > HighWater {
+		body = body[piece:]
+		if x.Downstream.Buffered() > HighWater {
 			x.unsentBody, x.responsePaused, x.progressAt = body, true, x.Thread.Loop.Now()
 			return
 		}

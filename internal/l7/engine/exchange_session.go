@@ -24,13 +24,15 @@ func (x *Exchange) setRoute(r *Route) {
 
 // SetPool sets the request's pool, including Session.Pool, which filters see. p may be nil.
 func (x *Exchange) SetPool(p *Pool) {
-	if x.lastPool, x.Session.Pool = p, nil; p != nil {
+	x.lastPool, x.Session.Pool = p, nil
+	if p != nil {
 		x.Session.Pool = &p.Pool
 	}
 }
 
 func (x *Exchange) setBackend(b *Backend) {
-	if x.Backend, x.Session.Backend = b, nil; b != nil {
+	x.Backend, x.Session.Backend = b, nil
+	if b != nil {
 		x.Session.Backend = &b.Backend
 	}
 }

@@ -175,7 +175,8 @@ func (x *Exchange) deadlineExceeded() {
 		e = &l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout}
 	}
 	if d := x.Deadline - x.StartedAt; d < shortDeadline && d < x.Timeout.Total {
-		if x.abandon(); d < h2.Hasty {
+		x.abandon()
+		if d < h2.Hasty {
 			x.Downstream.CountAsReset()
 		}
 	}

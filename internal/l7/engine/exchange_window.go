@@ -47,7 +47,8 @@ func (x *Exchange) SizeRequestWindow(from loop.Transport, c *h2.Conn, s *h2.Stre
 		return
 	}
 	if x.windows == nil || x.windows.request.rtt == 0 {
-		if x.clientIsNear = from.RTT() < minTunedRTT; x.clientIsNear {
+		x.clientIsNear = from.RTT() < minTunedRTT
+		if x.clientIsNear {
 			return
 		}
 		x.needWindows().request.rtt = from.RTT()
@@ -127,7 +128,8 @@ const unsentReservedFor = 5 * time.Minute
 func (x *Exchange) releaseWindows() {
 	memory, network := &x.Thread.Engine.Memory, x.windows.network
 	unsent := min(x.windows.response.reserved, max(0, int64(x.Downstream.Buffered())-h2.DefaultStreamWindow))
-	if memory.ReserveWindow(network, x.windows.reserved(), unsent); unsent > 0 {
+	memory.ReserveWindow(network, x.windows.reserved(), unsent)
+	if unsent > 0 {
 		time.AfterFunc(unsentReservedFor, func() { memory.ReserveWindow(network, unsent, 0) })
 	}
 }

@@ -30,7 +30,8 @@ func checkPath(r *l7.Request, targetBefore string, err *error) {
 // checkRequestPath is checkPath for the client's request, which the filter may have replaced. It restores the
 // target after an error, because another filter can still cause a retry.
 func (x *Exchange) checkRequestPath(targetBefore string, err *error) {
-	if checkPath(x.Session.Request, targetBefore, err); *err != nil {
+	checkPath(x.Session.Request, targetBefore, err)
+	if *err != nil {
 		x.Session.Request.Target = targetBefore
 	}
 }

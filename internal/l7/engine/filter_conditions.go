@@ -74,7 +74,8 @@ func (c *Chain) without(skipped uint64) *Chain {
 	}
 	filters := slices.Clone(c.Filters)
 	for bit, i := range c.variants.conditional {
-		if filters[i].Condition = nil; skipped>>bit&1 != 0 {
+		filters[i].Condition = nil
+		if skipped>>bit&1 != 0 {
 			filters[i] = Filter{Filter: stock.Filter{Filter: l7.Filter{Name: filters[i].Name}}, Skipped: true}
 		}
 	}

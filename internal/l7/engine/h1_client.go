@@ -300,7 +300,8 @@ func (c *ClientH1) receive(p []byte) {
 			}
 			p = c.readHead(p)
 		case clientDelayed:
-			if c.res.delayed = append(c.res.delayed, p...); len(c.res.delayed) > maxDelayedBytes {
+			c.res.delayed = append(c.res.delayed, p...)
+			if len(c.res.delayed) > maxDelayedBytes {
 				c.RunLater()
 			}
 			return
@@ -347,7 +348,8 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 	r := &res.parser
 	if r.Interim() {
 		// Flow control does not apply to interim responses.
-		if res.interimBytes += len(res.head); res.interimBytes > maxInterimBytes {
+		res.interimBytes += len(res.head)
+		if res.interimBytes > maxInterimBytes {
 			c.fail(httpmsg.ResponseError(errInterim))
 			return nil
 		}

@@ -28,7 +28,8 @@ func TestAnAbortWritesBufferedOutputOnlyForATunnelThatHasEnded(t *testing.T) {
 		c.State, c.x = test.state, new(Exchange)
 		c.x.RequestComplete, c.x.responseComplete = test.request, test.response
 		c.Transport.Write([]byte("rest"))
-		if c.Abort(); c.Conn.Closed() == test.writes {
+		c.Abort()
+		if c.Conn.Closed() == test.writes {
 			t.Errorf("%s: the connection is closed: %t", test.name, c.Conn.Closed())
 		}
 		c.Conn.Close()

@@ -109,7 +109,8 @@ func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName
 			return c, nil
 		}
 	}
-	switch t.evictH2(e, limits, serverName); {
+	t.evictH2(e, limits, serverName)
+	switch {
 	// A thread may always open its first connection, because streams cannot move between threads.
 	case !e.atLimit(limits), len(g.conns) == 0:
 	case full != nil:
@@ -138,7 +139,8 @@ func (t *Thread) evictH2(e *Endpoint, limits *config.PoolLimits, serverName stri
 		if c.serverName == serverName || !c.settingsReceived || c.conn.Streams()+c.reserved > 0 {
 			continue
 		}
-		if idle++; oldest == nil || c.idleSince < oldest.idleSince {
+		idle++
+		if oldest == nil || c.idleSince < oldest.idleSince {
 			oldest = c
 		}
 	}

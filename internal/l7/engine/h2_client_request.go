@@ -287,7 +287,8 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 	case errors.As(err, &stream):
 		switch {
 		case stream.Unprocessed:
-			if e.Failure, e.Sent = l7.FailedRefused, false; stream.Goaway {
+			e.Failure, e.Sent = l7.FailedRefused, false
+			if stream.Goaway {
 				e.Failure = l7.FailedGoaway
 			}
 		case !stream.Remote:
@@ -363,7 +364,8 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		}
 	}
 	if h.Status < 200 {
-		if r.interimBytes += httpfield.Size(header); r.interimBytes > maxInterimBytes {
+		r.interimBytes += httpfield.Size(header)
+		if r.interimBytes > maxInterimBytes {
 			r.rejectResponse(errInterim)
 			return
 		}
@@ -395,7 +397,8 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 // Data implements h2.Handler.
 func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	r := s.Owner.(*RequestH2)
-	if c.pings.refill(); r.x != nil {
+	c.pings.refill()
+	if r.x != nil {
 		r.x.sizeResponseWindow(c, s)
 	}
 	switch {

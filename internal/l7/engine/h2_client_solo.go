@@ -18,7 +18,8 @@ import (
 
 // dialSoloH2 opens a connection to e for one request.
 func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
-	if t.evictH2(e, limits, serverName); e.atLimit(limits) {
+	t.evictH2(e, limits, serverName)
+	if e.atLimit(limits) {
 		return nil, ErrorFull()
 	}
 	c, err := t.dialH2(e, limits, serverName)

@@ -57,7 +57,8 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	}
 	var same bool
 	p.route, p.chain = l.Common.join(r)
-	if p.chain, same = p.chain.continuing(s.Filters, answered); !same && !answered {
+	p.chain, same = p.chain.continuing(s.Filters, answered)
+	if !same && !answered {
 		return p, errors.New("the route of a request has other filters now")
 	}
 	if !answered && !httpmsg.ValidRequestLine(req) {
@@ -112,7 +113,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	x.Session.Attempt, x.history.unprocessed, x.history.maybeProcessed, x.ownHash = a.Number, a.Unprocessed, a.MaybeProcessed, a.HashKey
 	x.history.retries = max(0, a.Number-1)
 	x.requestHeadSent, x.pickedByBalancer, x.connectionReused = true, a.ByBalancer, a.Reused
-	if x.buffer.fromStart, x.trailers = a.CanReplay, a.Trailers.Header(); len(a.Body) > 0 {
+	x.buffer.fromStart, x.trailers = a.CanReplay, a.Trailers.Header()
+	if len(a.Body) > 0 {
 		x.buffer.data = t.Loop.Append(nil, a.Body)
 	}
 	for _, f := range s.LogFields[:min(len(s.LogFields), telemetry.MaxOwnFields)].Header() {
@@ -123,7 +125,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 		x.status, x.responseHeadSent, x.tunnel, x.responseComplete = res.Status, true, s.IsTunnel(), res.Complete
 	}
 	x.importTimes(&s.Times)
-	if x.beginLoad(); s.Response != nil {
+	x.beginLoad()
+	if s.Response != nil {
 		x.load.hasHead, x.load.answeredAt = true, t.Loop.Now()
 		x.load.isLong, x.load.wantsTunnel = true, false
 	}
@@ -201,15 +204,18 @@ func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exch
 	res := c.res
 	res.method, res.chunkedRequest, res.upgradeRequested, res.requestSent = string(h.Method), h.Chunked, h.Upgrade, x.RequestComplete
 	res.requestOffset, res.interimBytes, res.started = state.Attempt.Offset, state.Attempt.InterimBytes, x.responseHeadSent
-	switch x.Upstream = c; {
+	x.Upstream = c
+	switch {
 	case x.tunnel:
-		if c.State = clientTunnel; x.RequestComplete {
+		c.State = clientTunnel
+		if x.RequestComplete {
 			c.Transport.CloseWrite() // the sending process may not have sent the FIN yet
 		}
 	case h.Body != nil:
 		c.State = clientBody
 		res.parser.Reset()
-		if res.body.Import(h.Body, &x.View.Limits); h.UntilClose {
+		res.body.Import(h.Body, &x.View.Limits)
+		if h.UntilClose {
 			res.parser.Framing = h1.UntilClose
 		}
 	}

@@ -24,10 +24,12 @@ func newIdleModel(t rapid.TB, threads, limit int) *idleModel {
 	m := &idleModel{t: t}
 	m.backend = backendWith(&config.PoolLimits{Idle: limit, PerBackend: 1024, DefaultPerBackend: true, IdleTimeout: time.Hour})
 	var err error
-	if m.engine, err = New(Options{Threads: threads}); err != nil {
+	m.engine, err = New(Options{Threads: threads})
+	if err != nil {
 		t.Fatal(err)
 	}
-	if m.backend.Endpoint, err = newEndpoint(endpointKey{Address: "127.0.0.1:1", noTLS: true}, threads); err != nil {
+	m.backend.Endpoint, err = newEndpoint(endpointKey{Address: "127.0.0.1:1", noTLS: true}, threads)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return m
@@ -45,7 +47,8 @@ func (m *idleModel) begin(thread int) (opened bool) {
 	th, e := m.engine.Threads[thread], m.backend.Endpoint
 	m.backend.Load.Active.Add(1)
 	c := e.takeIdle(th, &m.backend.Pool.Config.Connections, connectionScope{})
-	if opened = c == nil; opened {
+	opened = c == nil
+	if opened {
 		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			m.t.Fatal(err)

@@ -11,7 +11,8 @@ func init() { freelist.Poison = true }
 func TestAFreeListRejectsAnObjectThatItHas(t *testing.T) {
 	var list freelist.List[requestTrace, *requestTrace]
 	o := list.Get()
-	if list.Put(o); list.Get() == o {
+	list.Put(o)
+	if list.Get() == o {
 		t.Error("the list reused an object without a quarantine")
 	}
 	defer func() {
@@ -57,7 +58,8 @@ func TestAnEntryOfAWaitingHTTP2RequestEndsWithTheRequest(t *testing.T) {
 	r.detach()
 	r.recycle()
 	r.C = c
-	if r.enqueue(); first.waits() || !c.pending[1].waits() {
+	r.enqueue()
+	if first.waits() || !c.pending[1].waits() {
 		t.Error("the entry of a recycled request refers to its successor")
 	}
 }

@@ -69,7 +69,8 @@ func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64
 		return false
 	}
 	current.total++
-	if current.byNetwork[network]++; current.byNetwork[network] > current.byNetwork[current.largest] {
+	current.byNetwork[network]++
+	if current.byNetwork[network] > current.byNetwork[current.largest] {
 		current.largest = network
 	}
 	return true
@@ -110,7 +111,8 @@ func (t attemptBatches) Request(thread int, b *RetryBudget, pool int, now time.D
 
 // retry counts a retry for a client network and returns true, unless the budget is exhausted.
 func (t attemptBatches) retry(thread int, b *RetryBudget, now time.Duration, network netip.Addr, share float64) bool {
-	if t[thread:thread+1].collect(b, now); b.retry(now, network, share) {
+	t[thread:thread+1].collect(b, now)
+	if b.retry(now, network, share) {
 		return true
 	}
 	if next := b.collected.Load(); int64(now) < next || !b.collected.CompareAndSwap(next, int64(now+collectAttemptsEvery)) {

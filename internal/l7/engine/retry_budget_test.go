@@ -24,7 +24,8 @@ func TestTheRetryBudgetIsAShareOfTheRequests(t *testing.T) {
 		}
 		now += budgetWindow
 	}
-	if now += 3 * budgetWindow; !batches.retry(0, &b, now, netip.Addr{}, 0) {
+	now += 3 * budgetWindow
+	if !batches.retry(0, &b, now, netip.Addr{}, 0) {
 		t.Error("none is left of those that are always allowed")
 	}
 }

@@ -58,7 +58,8 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 		if v.PoolViews[v.serving(s.Pool).Index].availability != best {
 			continue
 		}
-		if at -= s.weight; at < 0 {
+		at -= s.weight
+		if at < 0 {
 			return s.Pool
 		}
 	}
@@ -98,7 +99,8 @@ type Common struct {
 func (x *Exchange) enterRoute(r *Route, c *Common) (err error) {
 	r, all := c.join(r)
 	x.chain, err = x.selectFilters(all)
-	if x.setRoute(r); c != nil {
+	x.setRoute(r)
+	if c != nil {
 		x.Timeout.Inherit(&c.Unrouted.Config.Timeout)
 	}
 	for _, name := range x.chain.guarded {

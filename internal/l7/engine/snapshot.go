@@ -128,7 +128,8 @@ func (en *Engine) endpoint(key endpointKey, r *certs.Files) (*Endpoint, error) {
 	}
 	if !key.noTLS {
 		e.secure = new(clientTLS)
-		if e.secure.config, err = r.ClientConfig(&key.tls, key.Protocol, key.Address); err != nil {
+		e.secure.config, err = r.ClientConfig(&key.tls, key.Protocol, key.Address)
+		if err != nil {
 			return nil, err
 		}
 	}

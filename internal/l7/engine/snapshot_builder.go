@@ -67,7 +67,8 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 	routes := make([]*Route, len(cfg.Routes))
 	for i, c := range cfg.Routes {
 		var err error
-		if routes[i], err = buildRoute(c, i, pools, filters); err != nil {
+		routes[i], err = buildRoute(c, i, pools, filters)
+		if err != nil {
 			return nil, fmt.Errorf("routes[%d]: %w", i, err)
 		}
 	}
@@ -92,17 +93,20 @@ func (sb *SnapshotBuilder) Prepare(gen uint64, cfg *config.Config, files map[str
 }
 
 func (sb *SnapshotBuilder) buildListeners(s *Snapshot, secrets *certs.Files) (err error) {
-	if s.trusted, err = clientip.New(&s.Config.Trusted, secrets.Files); err != nil {
+	s.trusted, err = clientip.New(&s.Config.Trusted, secrets.Files)
+	if err != nil {
 		return fmt.Errorf("trusted: %w", err)
 	}
 	if v := sb.Engine.View.Load(); v != nil {
 		s.Blocked = v.Blocked
 	}
 	_, lists := s.Config.Protect.Blocks()
-	if s.Blocked, err = s.Blocked.Of(lists, secrets.Files); err != nil {
+	s.Blocked, err = s.Blocked.Of(lists, secrets.Files)
+	if err != nil {
 		return fmt.Errorf("protect.block: %w", err)
 	}
-	if s.serverTLS, s.challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets); err != nil {
+	s.serverTLS, s.challenges, err = sb.Engine.Certificates.BuildListeners(s.Config, secrets)
+	if err != nil {
 		return err
 	}
 	for _, c := range s.Config.Listeners {
@@ -154,7 +158,8 @@ func buildRoute(c *config.Route, index int, pools map[string]*Pool, m *filterBui
 		}
 		r.file = httpmsg.NewFile(content, m.files.Digest(c.Respond.File))
 	}
-	if r.Splits = m.onePool[c.Pool]; r.Splits != nil {
+	r.Splits = m.onePool[c.Pool]
+	if r.Splits != nil {
 		return r, nil
 	}
 	refs := c.Split

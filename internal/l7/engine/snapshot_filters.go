@@ -81,7 +81,8 @@ func (b *filterBuilder) chain(r *Route, match string) (err error) {
 	filters := make([]Filter, len(r.Config.Filters))
 	for i := range filters {
 		spec := &r.Config.Filters[i]
-		if filters[i], err = b.filter(r, match, spec); err == nil {
+		filters[i], err = b.filter(r, match, spec)
+		if err == nil {
 			filters[i].Condition, err = route.NewCondition(spec, filters[i].Role(), &b.networks)
 		}
 		if err != nil {
@@ -237,7 +238,8 @@ func newCleaner(s *Snapshot) clientip.Cleaner {
 		filters := l.Common.Unrouted.Chain.Filters
 		reserve(filters)
 		for i := range filters {
-			if c.Discard(l.Config.Name, nil, filters[i].Copies); filters[i].Condition == nil {
+			c.Discard(l.Config.Name, nil, filters[i].Copies)
+			if filters[i].Condition == nil {
 				c.Discard(l.Config.Name, filters[i].Discards, nil)
 			}
 		}

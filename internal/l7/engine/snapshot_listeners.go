@@ -26,7 +26,8 @@ func (b *filterBuilder) listeners(s *Snapshot) error {
 			l.Common = s.Listeners[c.WrittenName()].Common
 		default:
 			var err error
-			if l.Common, err = b.common(c); err != nil {
+			l.Common, err = b.common(c)
+			if err != nil {
 				return fmt.Errorf("listener %s: %w", c.Name, err)
 			}
 		}

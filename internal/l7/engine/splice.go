@@ -43,7 +43,8 @@ func (c *ClientH1) Spliced(n int) {
 	x.bytesOut += int64(n)
 	x.Downstream.(spliceDownstream).ResponseSpliced(n)
 	if c.State == clientBody {
-		if c.res.body.Skip(n); c.res.body.Done() {
+		c.res.body.Skip(n)
+		if c.res.body.Done() {
 			// The splice stopped at the end of the body. Any further input must not be read as the next response.
 			c.finishResponse(c.Conn.HasInput(), func(x *Exchange) { x.UpstreamBody(nil, true) })
 			return

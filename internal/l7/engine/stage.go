@@ -126,7 +126,8 @@ func (x *Exchange) CanSendFile(n int) bool {
 // pauses the upstream if the client is not reading fast enough.
 func (x *Exchange) SendFile(fd int, offset int64, n int) int {
 	sent, blocked := x.Downstream.SendFile(fd, offset, n)
-	if x.bytesOut += int64(sent); sent > 0 {
+	x.bytesOut += int64(sent)
+	if sent > 0 {
 		x.RestartTimer()
 	}
 	if blocked {

@@ -119,7 +119,8 @@ func (x *Exchange) describe(o *telemetry.Record, now time.Duration) *telemetry.R
 // fillLogFields sets the other fields, which only the access log needs.
 func (x *Exchange) fillLogFields(o *telemetry.Record) {
 	s, req := &x.Session, x.Session.Request
-	if o.Client = req.Client; s.Trusted() {
+	o.Client = req.Client
+	if s.Trusted() {
 		if client := s.Client(); client != req.Client.Addr().Unmap() {
 			o.Client, o.Proxy = netip.AddrPortFrom(client, 0), req.Client
 		}
@@ -140,7 +141,8 @@ func (x *Exchange) fillLogFields(o *telemetry.Record) {
 }
 
 func (x *Exchange) describeAttempts(o *telemetry.Record) {
-	if o.Attempts = max(o.Attempts, x.Session.Attempt); x.Session.Backend != nil {
+	o.Attempts = max(o.Attempts, x.Session.Attempt)
+	if x.Session.Backend != nil {
 		n := x.Summary()
 		o.Backend, o.Attempts, o.Connect = x.Session.Backend.Address, n.Attempts, n.Connect
 	}

@@ -71,11 +71,13 @@ func TestASweepFindsConnectionsThatExpireEarlierThanOthers(t *testing.T) {
 		t.Errorf("the next sweep is at %v, want %v", got, want)
 	}
 	old := addIdleConn(t, th, e, limits, expired)
-	if e.sweep(th); !old.Conn.Closed() || fresh.Conn.Closed() {
+	e.sweep(th)
+	if !old.Conn.Closed() || fresh.Conn.Closed() {
 		t.Errorf("closed: the old connection %t, the fresh one %t", old.Conn.Closed(), fresh.Conn.Closed())
 	}
 	e.staleBefore.Store(int64(fresh.OpenedAt) + 1)
-	if e.sweep(th); !fresh.Conn.Closed() {
+	e.sweep(th)
+	if !fresh.Conn.Closed() {
 		t.Error("a stale connection is still open")
 	}
 }

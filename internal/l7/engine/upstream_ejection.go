@@ -88,7 +88,8 @@ func (en *Engine) updateEjections() {
 	if en.ejectionTimer != nil {
 		en.ejectionTimer.Stop()
 	}
-	if en.ejected = ejected; len(ejected) > 0 {
+	en.ejected = ejected
+	if len(ejected) > 0 {
 		en.ejectionTimer = time.AfterFunc(next-now, en.updateEjections)
 	}
 	en.switchView()

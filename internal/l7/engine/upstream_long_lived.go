@@ -29,7 +29,8 @@ func (c *ClientH1) noteLongLived() {
 	if addr := x.Session.Request.Client.Addr(); x.Session.Request.Version >= l7.HTTP20 && addr.IsValid() {
 		counts := c.Thread.Engine.ClientCounts
 		var ok bool
-		if c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(x.View.ClientNetwork(addr)), x.View.ClientLimit(addr)); !ok {
+		c.share, ok = counts.Table().Acquire(^counts.KeyOfAddress(x.View.ClientNetwork(addr)), x.View.ClientLimit(addr))
+		if !ok {
 			return
 		}
 	}

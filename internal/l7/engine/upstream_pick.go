@@ -43,7 +43,8 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	isExhausted := i < 0
 	if isExhausted {
 		o.Excluded = nil
-		if i = c.Balancer.Pick(o); i < 0 {
+		i = c.Balancer.Pick(o)
+		if i < 0 {
 			return nil, Choice{}
 		}
 	}

@@ -191,7 +191,8 @@ func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Conf
 func (en *Engine) KeepPeerBackends(all []*Backend) {
 	en.mu.Lock()
 	defer en.mu.Unlock()
-	if en.peerBackends = all; en.Snapshot != nil {
+	en.peerBackends = all
+	if en.Snapshot != nil {
 		en.retireEndpoints()
 	}
 }

@@ -86,7 +86,8 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 		c.Candidates[i] = b.candidate()
 		c.Candidates[i].Weight = shares.scale(b.Address, o.State.Admin[b.ID()].WeightOr(b.Config.Weight))
 	}
-	if c.Balancer = p.balancer(&c); c.Balancer != nil {
+	c.Balancer = p.balancer(&c)
+	if c.Balancer != nil {
 		return c, reweighAfter, nil
 	}
 	counts, backends := o.counts, c.Backends

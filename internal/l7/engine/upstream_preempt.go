@@ -63,7 +63,8 @@ func matchWaiters(waiters []starvedWaiter, holders []scannedHolder, preempt func
 	permits, total := map[netip.Addr]int{}, len(holders)
 	var largest netip.Addr
 	for _, h := range holders {
-		if permits[h.Network]++; permits[h.Network] > permits[largest] {
+		permits[h.Network]++
+		if permits[h.Network] > permits[largest] {
 			largest = h.Network
 		}
 	}

@@ -36,7 +36,8 @@ func TestOnlyANetworkWithMostPermitsLosesOne(t *testing.T) {
 			waiters = append(waiters, w)
 		}
 		got := 0
-		if matchWaiters(waiters, holders, func(starvedWaiter, scannedHolder) { got++ }); got != c.want {
+		matchWaiters(waiters, holders, func(starvedWaiter, scannedHolder) { got++ })
+		if got != c.want {
 			t.Errorf("%+v: %d requests are preempted", c, got)
 		}
 	}

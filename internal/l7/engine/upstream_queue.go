@@ -63,7 +63,8 @@ func (b *Backend) reserve() bool {
 		return false
 	}
 	n := b.Load.Active.Add(1)
-	if b.requests.Done(); (limit == 0 || n <= int64(limit)) && !b.Load.drained.Load() {
+	b.requests.Done()
+	if (limit == 0 || n <= int64(limit)) && !b.Load.drained.Load() {
 		return true
 	}
 	b.end()
@@ -259,7 +260,8 @@ const OutcomeServed = "served"
 // wakeQueue wakes the next waiter in each queue that waits for e. Thread t calls it after one of e's connections or
 // requests has ended.
 func (e *Endpoint) wakeQueue(t *Thread) {
-	if e.Queue.Wake(t.Loop); t.Engine.poolWaiters.Load() > 0 {
+	e.Queue.Wake(t.Loop)
+	if t.Engine.poolWaiters.Load() > 0 {
 		for _, p := range e.queuedPools() {
 			p.queue.Wake(t.Loop)
 		}

@@ -163,7 +163,8 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 			if continues && at < first {
 				newest, first = s.Pool, at
 			}
-			if at++; at >= first {
+			at++
+			if at >= first {
 				break
 			}
 		}

@@ -54,7 +54,8 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 func (v *View) serving(p *Pool) *Pool {
 	best := p
 	for p.Config.Fallback != "" && v.PoolViews[best.Index].availability != state.Available {
-		if p = v.ByName[p.Config.Fallback]; v.PoolViews[p.Index].availability > v.PoolViews[best.Index].availability {
+		p = v.ByName[p.Config.Fallback]
+		if v.PoolViews[p.Index].availability > v.PoolViews[best.Index].availability {
 			best = p
 		}
 	}

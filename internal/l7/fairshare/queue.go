@@ -83,7 +83,8 @@ func (n *node[T]) moveToFront(now time.Duration) {
 // client with the most, which may be the added one. Otherwise dropped is nil.
 func (q *Queue[T]) Add(value T, c Client, limit int) (added, dropped *Entry[T]) {
 	added = &Entry[T]{Value: value}
-	if q.Push(added, c, 0); q.Len() <= limit {
+	q.Push(added, c, 0)
+	if q.Len() <= limit {
 		return added, nil
 	}
 	own := added.node.parent
@@ -173,7 +174,8 @@ func (q *Queue[T]) newNode(parent *node[T], c Client, now time.Duration) (n *nod
 }
 
 func (q *Queue[T]) recycle(n *node[T]) {
-	if n.unlink(); len(q.free) < maxFree {
+	n.unlink()
+	if len(q.free) < maxFree {
 		n.client = Client{}
 		q.free = append(q.free, n)
 	}

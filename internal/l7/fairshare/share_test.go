@@ -73,7 +73,8 @@ func TestAnEmptyQueueKeepsABoundedNumberOfNodes(t *testing.T) {
 	for port := range 2 * maxFree {
 		q.Push(new(Entry[string]), client(1, port), 0)
 	}
-	if drain(&q); len(q.free) != maxFree {
+	drain(&q)
+	if len(q.free) != maxFree {
 		t.Errorf("the queue keeps %d nodes, want %d", len(q.free), maxFree)
 	}
 }

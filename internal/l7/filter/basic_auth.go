@@ -116,7 +116,8 @@ func (a *authenticator) add(name, hash string) error {
 	if _, twice := a.hashes[name]; twice {
 		return fmt.Errorf("the name is listed twice")
 	}
-	if a.hashes[name] = h; a.dummy.Cost <= h.Cost {
+	a.hashes[name] = h
+	if a.dummy.Cost <= h.Cost {
 		a.dummy = h
 	}
 	return nil

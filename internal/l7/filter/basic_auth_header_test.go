@@ -53,7 +53,8 @@ pools: { app: { backends: [%q] }, again: { backends: [%q] }, other: { backends: 
 				req, _ := http.NewRequest("POST", p.URL+path, strings.NewReader("body"))
 				req.ContentLength = -1
 				req.Header = http.Header{"Authorization": {basic("alice", "secret")}, "X-Mine": {"1"}}
-				if req.Header[forged] = []string{"root"}; forged == "trailer" {
+				req.Header[forged] = []string{"root"}
+				if forged == "trailer" {
 					delete(req.Header, forged)
 					req.Trailer = http.Header{"X-User": {"root"}}
 				}

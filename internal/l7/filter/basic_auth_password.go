@@ -42,7 +42,8 @@ func parsePasswordHash(text string) (passwordHash, error) {
 		}
 		h.Cost, accept = 64<<cost, htpasswd.AcceptBcrypt
 	} else if m := shaCrypt.FindStringSubmatch(text); m != nil {
-		if h.Cost, accept = 5000, htpasswd.AcceptCryptSha; m[1] != "" {
+		h.Cost, accept = 5000, htpasswd.AcceptCryptSha
+		if m[1] != "" {
 			h.Cost, _ = strconv.Atoi(m[1]) // cannot fail: it has at most 9 digits
 		}
 		if h.Cost > maxRounds {
@@ -50,11 +51,15 @@ func parsePasswordHash(text string) (passwordHash, error) {
 		}
 	} else if md5Crypt.MatchString(text) {
 		h.Cost, accept = 300, htpasswd.AcceptMd5
-	} else if accept = htpasswd.AcceptSha; strings.HasPrefix(text, "{SSHA}") {
-		accept = htpasswd.AcceptSsha
+	} else {
+		accept = htpasswd.AcceptSha
+		if strings.HasPrefix(text, "{SSHA}") {
+			accept = htpasswd.AcceptSsha
+		}
 	}
 	var err error
-	if h.EncodedPasswd, err = accept(text); err != nil || h.EncodedPasswd == nil {
+	h.EncodedPasswd, err = accept(text)
+	if err != nil || h.EncodedPasswd == nil {
 		return passwordHash{}, errors.New("the hash is not bcrypt, $5$, $6$, $apr1$, $1$, {SHA} or {SSHA}: create one with lbctl password")
 	}
 	return h, nil

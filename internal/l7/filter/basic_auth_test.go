@@ -90,7 +90,8 @@ func TestTheCacheOfBasicAuthIsBounded(t *testing.T) {
 	var v digestSet
 	for i := range maxDigests + 100 {
 		digest := [32]byte{byte(i), byte(i >> 8)}
-		if v.add(&digest); !v.has(&digest) {
+		v.add(&digest)
+		if !v.has(&digest) {
 			t.Fatalf("the newest of %d digests is missing", i+1)
 		}
 	}

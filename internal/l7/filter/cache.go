@@ -99,7 +99,8 @@ func keepCookies(h *l7.Header, names []string) {
 			kept = append(kept, c.Text)
 		}
 	}
-	if h.Del("cookie"); kept != nil {
+	h.Del("cookie")
+	if kept != nil {
 		h.Add("Cookie", strings.Join(kept, "; "))
 	}
 }

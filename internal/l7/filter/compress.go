@@ -102,7 +102,8 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 		return nil
 	}
 	owner := z.owners.Of(s)
-	if *owner = stock.Of(s).ShareOwner(); !z.active.Acquire(*owner, maxStreams) {
+	*owner = stock.Of(s).ShareOwner()
+	if !z.active.Acquire(*owner, maxStreams) {
 		s.Count("compress", "busy")
 		s.SkipBody()
 		return nil
@@ -189,7 +190,8 @@ func quality(h l7.Header, name string) int {
 			var item string
 			item, list, _ = strings.Cut(list, ",")
 			token, params, _ := strings.Cut(item, ";")
-			switch token = strings.TrimSpace(token); {
+			token = strings.TrimSpace(token)
+			switch {
 			case strings.EqualFold(token, name), name == "gzip" && strings.EqualFold(token, "x-gzip"):
 				q = parseQuality(params)
 			case token == "*" && name != "identity":

@@ -275,7 +275,8 @@ func TestCompressLimitsItsStreams(t *testing.T) {
 	}
 	other := &l7.Response{Status: 200, Length: -1, Header: l7.Header{{Name: "Content-Type", Value: "text/plain"}}}
 	request := &l7.Request{Client: netip.MustParseAddrPort("192.0.2.2:1"), Header: open[0].Request.Header}
-	if f.Response(&l7.Session{Request: request, Response: other}, other); !other.Header.Has("content-encoding") {
+	f.Response(&l7.Session{Request: request, Response: other}, other)
+	if !other.Header.Has("content-encoding") {
 		t.Error("another client has no share")
 	}
 	for _, s := range open {
@@ -283,7 +284,8 @@ func TestCompressLimitsItsStreams(t *testing.T) {
 		f.Log(s, nil) // a second call releases nothing
 	}
 	r := &l7.Response{Status: 200, Length: -1, Header: l7.Header{{Name: "Content-Type", Value: "text/plain"}}}
-	if f.Response(&l7.Session{Request: open[0].Request, Response: r}, r); !r.Header.Has("content-encoding") {
+	f.Response(&l7.Session{Request: open[0].Request, Response: r}, r)
+	if !r.Header.Has("content-encoding") {
 		t.Error("a released stream is not available")
 	}
 }

@@ -109,10 +109,12 @@ func (g *gateway) compileSignIn(n config.Node) (err error) {
 		return n.Errorf("%q is neither a path nor a URL; begin it with / or https://HOST/", text)
 	}
 	p.scheme = url.scheme
-	if p.host, err = n.Template(url.host, placeholder.Use{Into: placeholder.RedirectHost, BeforeCache: true}); err != nil {
+	p.host, err = n.Template(url.host, placeholder.Use{Into: placeholder.RedirectHost, BeforeCache: true})
+	if err != nil {
 		return err
 	}
-	if p.target, err = n.Template(url.path+url.rest, placeholder.Use{Into: placeholder.Target}); err != nil {
+	p.target, err = n.Template(url.path+url.rest, placeholder.Use{Into: placeholder.Target})
+	if err != nil {
 		return err
 	}
 	if hint := config.LocationHint(p.target.Sample()); hint != "" {
@@ -197,7 +199,8 @@ func (g *gateway) subrequest(s *l7.Session) (*stock.Subrequest, error) {
 			return nil, err
 		}
 	}
-	if q.header, err = stock.Of(s).EditedHeader(); err != nil {
+	q.header, err = stock.Of(s).EditedHeader()
+	if err != nil {
 		return nil, err
 	}
 	q.header = slices.DeleteFunc(q.header, func(f l7.Field) bool { return isListed(notForwarded, f) })
@@ -221,14 +224,16 @@ func (g *gateway) nextReading(s *l7.Session, q *question) (*stock.Subrequest, er
 	uri := q.paths[q.allowed] + r.Target[len(r.Path()):]
 	s.Request.Target = uri // so that {path} and {url} expand to this interpretation
 	asked, own, err := g.expand(s)
-	if s.Request.Target = r.Target; err != nil {
+	s.Request.Target = r.Target
+	if err != nil {
 		return nil, err
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
 	r.Header = slices.Clone(q.header) // the end of the subrequest invalidates it
 	replaceFields(&r.Header, otherURLs, l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
 	for _, f := range own {
-		if r.Header.Del(f.Name); f.Value != "" {
+		r.Header.Del(f.Name)
+		if f.Value != "" {
 			r.Header.Add(f.Name, f.Value)
 		}
 	}
@@ -282,7 +287,8 @@ func (g *gateway) answer(s *l7.Session, res *l7.Response) (*l7.Response, error) 
 			q.fields = append(q.fields, f)
 		}
 	}
-	if q.allowed++; q.allowed < len(q.paths) {
+	q.allowed++
+	if q.allowed < len(q.paths) {
 		return nil, nil
 	}
 	replaceFields(&s.Request.Header, g.copied, q.fields)

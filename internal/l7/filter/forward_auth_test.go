@@ -197,7 +197,8 @@ pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, hash, app, sso))
 			t.Fatal(err)
 		}
 		body, _ := io.ReadAll(res.Body)
-		if res.Body.Close(); string(body) != c[2] {
+		res.Body.Close()
+		if string(body) != c[2] {
 			t.Errorf("%s with %s: got %q, want %q", c[0], c[1], body, c[2])
 		}
 	}

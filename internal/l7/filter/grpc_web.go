@@ -62,7 +62,8 @@ func subtypeOf(contentType, of string) (string, bool) {
 func (g *webTranslator) request(s *l7.Session) (*l7.Response, error) {
 	c, h := g.calls.Of(s), s.Request.Header
 	contentType := h.Get("content-type")
-	if c.subtype, c.textIn = subtypeOf(contentType, webTextType); c.textIn {
+	c.subtype, c.textIn = subtypeOf(contentType, webTextType)
+	if c.textIn {
 		c.isWeb = true
 	} else {
 		c.subtype, c.isWeb = subtypeOf(contentType, webType)

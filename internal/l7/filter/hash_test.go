@@ -27,7 +27,8 @@ pools:
 		laptop, _ := sendWithoutRedirects(t, p, fmt.Sprint("/?token=syt_", user, "_laptop"))
 		first, _ := sendWithoutRedirects(t, p, fmt.Sprint("/?token=syt__", user))
 		second, _ := sendWithoutRedirects(t, p, fmt.Sprint("/?token=syt__", user))
-		if users[phone], others[first] = true, true; phone != laptop || first != second {
+		users[phone], others[first] = true, true
+		if phone != laptop || first != second {
 			t.Errorf("user %d is on %s and %s, and a token without a user on %s and %s", user, phone, laptop, first, second)
 		}
 	}

@@ -62,7 +62,8 @@ func headers(n config.Node) (l7.Filter, error) {
 		})
 		f.Upstream = func(s *l7.Session, r *l7.Request) (err error) {
 			if request.host != nil {
-				if r.Host, err = stock.Of(s).Expand(request.host); err != nil {
+				r.Host, err = stock.Of(s).Expand(request.host)
+				if err != nil {
 					return err
 				}
 			}

@@ -31,7 +31,8 @@ func (r *replacer) apply(h *l7.Header) {
 	kept := (*h)[:0]
 	for _, f := range *h {
 		if isNamed(&f, r.name) && r.pattern.MatchString(f.Value) { // matching allocates nothing, unlike replacing
-			if f.Value = r.replace(f.Value); f.Value == "" {
+			f.Value = r.replace(f.Value)
+			if f.Value == "" {
 				continue
 			}
 		}
@@ -66,7 +67,8 @@ func compileReplacements(n config.Node, byName map[string][]replacement) (all []
 
 func newReplacer(n config.Node, name string, c replacement) (r replacer, err error) {
 	r = replacer{name: name, to: c.To, isURL: strings.EqualFold(name, "location") && !strings.HasPrefix(c.To, "//")}
-	if r.pattern, err = compileRegex(n, c.Regex); err != nil {
+	r.pattern, err = compileRegex(n, c.Regex)
+	if err != nil {
 		return r, err
 	}
 	if err = checkGroups(n, r.pattern, c.To); err != nil {

@@ -97,7 +97,8 @@ func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 		v.names, v.claims = append(v.names, lower), append(v.claims, claimField{name, c.Claims[name]})
 	}
 	var err error
-	if v.keys, err = newIssuerKeys(n, &c); err != nil {
+	v.keys, err = newIssuerKeys(n, &c)
+	if err != nil {
 		return nil, err
 	}
 	v.parser = jwt.NewParser(jwt.WithValidMethods(slices.Concat(rsaAlgorithms, ecdsaAlgorithms, ed25519Algorithms)),
@@ -125,7 +126,8 @@ var (
 func (v *tokenVerifier) verifyInline(s *l7.Session) bool {
 	t := v.tokens.Of(s)
 	*t = bearerToken{}
-	if t.text, t.err = findToken(s.Request.Header.Get("authorization")); t.err != nil {
+	t.text, t.err = findToken(s.Request.Header.Get("authorization"))
+	if t.err != nil {
 		return true
 	}
 	set := v.keys.current(s)

@@ -160,7 +160,8 @@ func (k *issuerKeys) fetched(res *l7.Response, err error) error {
 func (k *issuerKeys) land(set *keySet, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.failure = err; set != nil && set.digest != k.set.Load().digest {
+	k.failure = err
+	if set != nil && set.digest != k.set.Load().digest {
 		k.set.Store(set)
 	}
 	if err != nil {

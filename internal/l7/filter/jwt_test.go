@@ -258,7 +258,8 @@ func TestJWTRejectsInvalidTokens(t *testing.T) {
 	}
 	token := good.sign(jwt.MapClaims{"exp": now + 60})
 	for skip, want := range map[time.Duration]string{0: "[alice] []", 2 * time.Minute: invalid} {
-		if k.skipped.Store(int64(skip)); ask(t, p, "/", token) != want {
+		k.skipped.Store(int64(skip))
+		if ask(t, p, "/", token) != want {
 			t.Errorf("a cached token after %v: want %s", skip, want)
 		}
 	}

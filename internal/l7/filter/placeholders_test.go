@@ -131,7 +131,8 @@ pools: { app: { balance: maglev, hash: { key: "k{room|query.room}" }, backends: 
 		a, _ := sendWithoutRedirects(t, p, fmt.Sprint("/rooms/", room, "/state"))
 		b, _ := sendWithoutRedirects(t, p, fmt.Sprint("/sync?room=", room))
 		c, _ := sendWithoutRedirects(t, p, "/sync")
-		if byKey[a], withoutKey[c] = true, true; a != b {
+		byKey[a], withoutKey[c] = true, true
+		if a != b {
 			t.Errorf("room %d is on %s and on %s", room, a, b)
 		}
 	}

@@ -56,7 +56,8 @@ func (f *fieldKey) ofValue(value string) uint64 {
 	key := f.ofToken(word)
 	for {
 		last := word
-		if word, rest = cutWord(rest); word == "" {
+		word, rest = cutWord(rest)
+		if word == "" {
 			return key
 		}
 		if word != last {
@@ -94,12 +95,14 @@ func (f *fieldKey) ofBase64(key uint64, s string) uint64 {
 		if digit == 0 {
 			continue
 		}
-		if pending, bits = pending<<6|uint(digit-1), bits+6; bits < 8 {
+		pending, bits = pending<<6|uint(digit-1), bits+6
+		if bits < 8 {
 			continue
 		}
 		bits -= 8
 		chunk[n] = byte(pending >> bits)
-		if n++; n == len(chunk) {
+		n++
+		if n == len(chunk) {
 			key, n = f.extend(key, string(chunk[:])), 0
 		}
 	}

@@ -41,7 +41,8 @@ routes:
 			t.Fatal(err)
 		}
 		got := fmt.Sprint(res.StatusCode, " ", res.Header.Get("Content-Type"), " ", res.Header.Get("Content-Length"), " ", text(t, res) == string(logo))
-		if res.Body.Close(); got != c.want {
+		res.Body.Close()
+		if got != c.want {
 			t.Errorf("%s %s with %s: got %s, want %s", c.method, c.path, c.condition, got, c.want)
 		}
 	}

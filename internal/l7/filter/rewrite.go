@@ -117,18 +117,22 @@ func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 	u := w.requests.Of(s)
 	*u = rewritten{scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: r.Path()}
 	if w.settings.Host != "" {
-		if r.Host, err = stock.Of(s).Expand(w.host); err != nil {
+		r.Host, err = stock.Of(s).Expand(w.host)
+		if err != nil {
 			return err
 		}
 	}
-	if u.to, err = stock.Of(s).Expand(w.to); err != nil {
+	u.to, err = stock.Of(s).Expand(w.to)
+	if err != nil {
 		return err
 	}
-	if u.newHost, u.newPath = r.Host, w.forward(u, u.path); u.newPath != u.path {
+	u.newHost, u.newPath = r.Host, w.forward(u, u.path)
+	if u.newPath != u.path {
 		r.Target = u.newPath + r.Target[len(u.path):]
 	}
 	if w.query != nil && strings.HasPrefix(u.path, "/") {
-		if r.Target, err = w.query.target(s, u, r.Query()); err != nil {
+		r.Target, err = w.query.target(s, u, r.Query())
+		if err != nil {
 			return err
 		}
 	}

@@ -77,7 +77,8 @@ func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bo
 		return "", nil, isBelow(path, q.prefix)
 	}
 	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
-		if groups = q.pattern.FindStringSubmatchIndex(spelling); groups != nil {
+		groups = q.pattern.FindStringSubmatchIndex(spelling)
+		if groups != nil {
 			return spelling, groups, true
 		}
 	}
@@ -172,7 +173,8 @@ func newQueryRewriter(n config.Node, c *rewriteSettings, to string) (*queryRewri
 func (q *queryRewriter) compileTo(n config.Node, regex, to string) (err error) {
 	add := func(text string, group int) {
 		t, wrong := n.Template(text, placeholder.Use{Into: placeholder.BackendQuery})
-		if q.to = append(q.to, queryPiece{t, group}); err == nil {
+		q.to = append(q.to, queryPiece{t, group})
+		if err == nil {
 			err = wrong
 		}
 	}

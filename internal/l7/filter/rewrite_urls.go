@@ -53,7 +53,8 @@ func (w *rewriter) forClient(u *rewritten, text string) string {
 		return text
 	}
 	if u.newPath != u.path {
-		if url.path, ok = w.reverse(u, url.path); !ok {
+		url.path, ok = w.reverse(u, url.path)
+		if !ok {
 			return text
 		}
 	}
@@ -116,7 +117,8 @@ func (w *rewriter) rewriteFields(u *rewritten, r *l7.Request) error {
 		switch f := &r.Header[i]; {
 		case isNamed(f, "destination") && (r.Method == "COPY" || r.Method == "MOVE"):
 			var ok bool
-			if f.Value, ok = w.forBackend(u, f.Value); !ok {
+			f.Value, ok = w.forBackend(u, f.Value)
+			if !ok {
 				return errDestination
 			}
 		case isNamed(f, "if"):
@@ -138,7 +140,8 @@ func (w *rewriter) forBackend(u *rewritten, text string) (_ string, ok bool) {
 	}
 	if u.newPath != u.path {
 		resolved, clear := l7.Resolve(url.path)
-		if url.path = w.forward(u, resolved); !ok || !clear || url.path == resolved || !l7.IsResolved(url.path) {
+		url.path = w.forward(u, resolved)
+		if !ok || !clear || url.path == resolved || !l7.IsResolved(url.path) {
 			return text, false
 		}
 	}
@@ -167,7 +170,8 @@ func isBackendHost(host, sent string) bool {
 func (u *rewritten) namesBackend(url urlParts) bool {
 	name, port := cutPort(url.host)
 	if port == "" {
-		if port = "80"; strings.EqualFold(url.scheme, "https://") {
+		port = "80"
+		if strings.EqualFold(url.scheme, "https://") {
 			port = "443"
 		}
 	}

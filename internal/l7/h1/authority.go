@@ -51,7 +51,8 @@ func parseIPv6(s string) (a Authority, ok bool) {
 	}
 	var buf [48]byte
 	name := append(address.AppendTo(append(buf[:0], '[')), ']')
-	if a.Name = s[:end+1]; a.Name != string(name) { // the comparison does not allocate
+	a.Name = s[:end+1]
+	if a.Name != string(name) { // the comparison does not allocate
 		a.Name = string(name)
 	}
 	a.Port, ok = parsePort(s[end+1:])

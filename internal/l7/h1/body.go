@@ -116,7 +116,8 @@ func (b *Body) chunked(p []byte) (data []byte, n int, err *Error) {
 		case chunkData:
 			k := int(min(b.remaining, int64(len(p)-n)))
 			data = p[n : n+k]
-			if b.remaining -= int64(k); b.remaining == 0 {
+			b.remaining -= int64(k)
+			if b.remaining == 0 {
 				b.step = chunkDataCR
 			}
 			return data, n + k, nil
@@ -149,7 +150,8 @@ func (b *Body) dataEnd(p []byte, n int) (int, *Error) {
 // count.
 func (b *Body) size(p []byte, n int) (int, *Error) {
 	for n < len(p) && class[p[n]]&isHex != 0 {
-		if b.digits++; b.digits > 15 && (!b.response || b.remaining>>56 != 0 || b.digits > maxWaste) {
+		b.digits++
+		if b.digits > 15 && (!b.response || b.remaining>>56 != 0 || b.digits > maxWaste) {
 			return n, errChunkSize
 		}
 		c := p[n]
@@ -184,7 +186,8 @@ func (b *Body) size(p []byte, n int) (int, *Error) {
 // pad skips the blanks between a chunk size and an extension or the end of the line.
 func (b *Body) pad(p []byte, n int) (int, *Error) {
 	for n < len(p) && isBlank(p[n]) {
-		if b.waste++; b.waste > maxWaste {
+		b.waste++
+		if b.waste > maxWaste {
 			return n, errChunkWaste
 		}
 		n++
@@ -207,7 +210,8 @@ func (b *Body) pad(p []byte, n int) (int, *Error) {
 // extension skips chunk extensions. maxWaste bounds them, because the line may be endless.
 func (b *Body) extension(p []byte, n int) (int, *Error) {
 	end := textEnd(p, n)
-	if b.waste += int64(end - n); b.waste > maxWaste {
+	b.waste += int64(end - n)
+	if b.waste > maxWaste {
 		return end, errChunkWaste
 	}
 	if end == len(p) {
@@ -235,7 +239,8 @@ func (b *Body) lineEnd(p []byte, n int) (int, *Error) {
 		return n, errChunkLine
 	}
 	b.waste = max(0, b.waste+int64(b.digits)+4-16-b.remaining/2)
-	if b.step = chunkData; b.remaining == 0 {
+	b.step = chunkData
+	if b.remaining == 0 {
 		b.step = trailerSection
 	}
 	return n + 1, nil

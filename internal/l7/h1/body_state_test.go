@@ -32,13 +32,15 @@ func bodyOutcome(b *Body, in string, piece int, move func(*Body) *Body) string {
 	for b = move(b); in != "" && !b.Done(); b = move(b) {
 		n := min(piece, len(in))
 		data, rest, err := readBody(b, in[:n], n)
-		if content.WriteString(data); err != nil {
+		content.WriteString(data)
+		if err != nil {
 			return fmt.Sprintf("%q %v", content.String(), err)
 		}
 		in = rest + in[n:]
 	}
 	err := b.EOF()
-	if b = move(b); !b.Done() {
+	b = move(b)
+	if !b.Done() {
 		return fmt.Sprintf("%q %v", content.String(), err)
 	}
 	return fmt.Sprintf("%q trailers %q rest %q", content.String(), b.Trailers(), in)

@@ -141,7 +141,8 @@ func lower(b byte) byte {
 func listHas(list, lower string) bool {
 	for more := true; more; {
 		var element string
-		if element, list, more = nextElement(list); fold(element, lower) {
+		element, list, more = nextElement(list)
+		if fold(element, lower) {
 			return true
 		}
 	}

@@ -74,7 +74,8 @@ func (b *block) malformed(reason string) {
 
 // emit receives a decoded field.
 func (c *Conn) emit(f hpack.HeaderField) {
-	if c.block.add(f.Name, f.Value, c.config); c.block.bomb {
+	c.block.add(f.Name, f.Value, c.config)
+	if c.block.bomb {
 		c.decoder.SetEmitEnabled(false)
 	}
 }

@@ -238,7 +238,8 @@ func client(t testing.TB, settings ...http2.Setting) (*Conn, *recorder, *wire, *
 
 func want(t testing.TB, what, got, want string) {
 	t.Helper()
-	if got = strings.TrimSpace(got); got != strings.TrimSpace(want) {
+	got = strings.TrimSpace(got)
+	if got != strings.TrimSpace(want) {
 		t.Errorf("%s:\n got\n\t%s\nwant\n\t%s", what, strings.ReplaceAll(got, "\n", "\n\t"), strings.ReplaceAll(want, "\n", "\n\t"))
 	}
 }

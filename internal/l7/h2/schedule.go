@@ -24,7 +24,8 @@ func (c *Conn) pump() {
 		}
 		overtaken := c.overtaken + int32(c.fits(s, s.queue.size))
 		usesTurn := s == c.senders && (s.queue.size > ShortOutput || c.overtaken >= maxOvertaken)
-		if c.removeSender(s); !usesTurn && c.senders != nil {
+		c.removeSender(s)
+		if !usesTurn && c.senders != nil {
 			c.overtaken = overtaken
 		}
 		c.sendQueued(s)

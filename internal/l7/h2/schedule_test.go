@@ -93,7 +93,8 @@ func (m *scheduleModel) nextFrame() string {
 func (m *scheduleModel) send(s *modelStream) string {
 	n, before, keepsTurn := min(s.queued, s.window, 16<<10), m.overtaken, s.queued <= 1<<10 && m.overtaken < 256<<10
 	s.queued, s.window, m.overtaken = s.queued-n, s.window-n, before+n
-	if m.leave(s); keepsTurn && len(m.waiting) > 0 {
+	m.leave(s)
+	if keepsTurn && len(m.waiting) > 0 {
 		m.overtaken = before + n
 	}
 	m.enter(s)
@@ -111,7 +112,8 @@ func runSchedule(t *testing.T, seed uint64, plant func(*State)) string {
 	next, signalled := &modelStream{id: 1}, false
 	signal := func(s *modelStream) string {
 		urgency, incremental := []int{0, 3, 3, 7}[random.IntN(4)], random.IntN(2)
-		if s.incremental = incremental == 1; !s.fixed {
+		s.incremental = incremental == 1
+		if !s.fixed {
 			s.urgency = urgency
 		}
 		return fmt.Sprintf("u=%d, i=?%d", urgency, incremental)
@@ -233,7 +235,8 @@ func TestAStreamPrecedesLessUrgentAndLaterSequentialOnes(t *testing.T) {
 	for other, precedes := range map[string]bool{"u=2": false, "u=3, i": false, "u=3": true, "u=4, i": true} {
 		c, _ := twoRequests(t, "u=3", other)
 		c.Allow(0)
-		if c.Write(c.Stream(3), bodyPattern[:10], false); c.Precedes(c.Stream(1)) != precedes {
+		c.Write(c.Stream(3), bodyPattern[:10], false)
+		if c.Precedes(c.Stream(1)) != precedes {
 			t.Errorf("beside %q: want %v", other, precedes)
 		}
 	}

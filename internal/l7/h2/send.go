@@ -265,7 +265,8 @@ func (c *Conn) EndHead(end bool) {
 	default:
 		held := end && c.endsHeld
 		c.closeSection(s.id, end && !held)
-		if s.flags |= sentHead; held {
+		s.flags |= sentHead
+		if held {
 			s.flags |= endQueued
 		} else if end {
 			c.sentEnd(s)

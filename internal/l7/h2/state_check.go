@@ -147,7 +147,8 @@ func (s *State) checkStreams(c *checker) {
 		c.within("id", int64(st.ID), 1, highest)
 		c.require(st.ID&1 == 1 && !twice, "id", "is even or occurs twice")
 		c.require(s.Client || st.HeadReceived, "head_received", "is missing at a server")
-		if st.check(c, int64(s.Settings.StreamWindow)+MaxExtraWindow); c.err != nil {
+		st.check(c, int64(s.Settings.StreamWindow)+MaxExtraWindow)
+		if c.err != nil {
 			c.err = fmt.Errorf("streams[%d]: %w", i, c.err)
 		}
 		receiving[st.ID] = st.HeadReceived && !st.EndReceived

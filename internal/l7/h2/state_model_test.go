@@ -234,7 +234,8 @@ func (p *movingParty) act() {
 	case 1:
 		if ids := slices.Sorted(maps.Keys(p.c.streams)); len(ids) > 0 {
 			s := p.c.Stream(ids[p.w.pick(0, 1, 2, 3)%len(ids)])
-			if s.Tunnel(); s.Paused() {
+			s.Tunnel()
+			if s.Paused() {
 				p.c.Resume(s)
 			} else {
 				p.c.Pause(s)
@@ -284,7 +285,8 @@ func (p *movingParty) open() bool {
 
 func (p *movingParty) sendFields(id uint32, fields []Field, trailers, end bool) {
 	s := p.c.Stream(id)
-	if p.w.require(s != nil, "stream %d is lost", id); s == nil {
+	p.w.require(s != nil, "stream %d is lost", id)
+	if s == nil {
 		return
 	}
 	if trailers {
@@ -449,7 +451,8 @@ func (p *framerParty) receive(in []byte) {
 	p.in.Write(in[skip:])
 	for p.in.Len() >= headerLen && p.in.Len() >= headerLen+int(binary.BigEndian.Uint32(p.in.Bytes())>>8) && p.w.problem == "" {
 		f, err := p.framer.ReadFrame()
-		if p.w.require(err == nil, "x/net: %v", err); err == nil {
+		p.w.require(err == nil, "x/net: %v", err)
+		if err == nil {
 			p.onFrame(f, f.Header().StreamID)
 		}
 	}

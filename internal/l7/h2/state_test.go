@@ -46,7 +46,8 @@ func TestEveryFieldHasADecisionOnMoves(t *testing.T) {
 		}
 		listed := strings.Fields(d.equal + " " + d.converted + " " + d.dropped)
 		slices.Sort(have)
-		if slices.Sort(listed); !slices.Equal(have, listed) {
+		slices.Sort(listed)
+		if !slices.Equal(have, listed) {
 			t.Errorf("%v has the fields\n%v\nand decisions on\n%v\nadd a new field to State, or list it as dropped", typ, have, listed)
 		}
 	}
@@ -224,7 +225,8 @@ func TestImportedConnIsNoLargerThanANativeOne(t *testing.T) {
 	}
 	idle := idleServers(t)
 	native, imported := size(idle), size(func() *Conn { return moved(t, idle(), 0, 0) })
-	if t.Logf("native: %d bytes, imported: %d", native, imported); imported > native+32 { // for noise
+	t.Logf("native: %d bytes, imported: %d", native, imported)
+	if imported > native+32 { // for noise
 		t.Error("the imported connection is larger")
 	}
 }

@@ -41,7 +41,8 @@ type frames struct {
 func (f *frames) next(p []byte, accept func(frameType) (maxPayload uint64, err *Error)) (kind frameType, payload, rest []byte, some bool, err *Error) {
 	for len(p) > 0 || f.open && f.left == 0 {
 		if !f.open {
-			if p = f.readHeader(p); !f.open {
+			p = f.readHeader(p)
+			if !f.open {
 				return 0, nil, nil, false, nil
 			}
 			f.payload = nil
@@ -106,7 +107,8 @@ const skipSize = 16 << 10
 // skip discards the part of p that belongs to the current frame, and returns the rest.
 func (f *frames) skip(p []byte) []byte {
 	before := f.left
-	if _, p = f.take(p); !f.open {
+	_, p = f.take(p)
+	if !f.open {
 		f.empty++
 	}
 	f.empty += int(before/skipSize - f.left/skipSize)

@@ -111,7 +111,8 @@ func TestRequestsAreParsedInPiecesOfAnySize(t *testing.T) {
 			for _, size := range []int{1, 2, 3, 7, 1 << 20} {
 				// The end may come with the last piece or alone.
 				got := events(test.stream, size, true)
-				if got = strings.Replace(got, "data().", ".", 1); got != test.want {
+				got = strings.Replace(got, "data().", ".", 1)
+				if got != test.want {
 					t.Errorf("in pieces of %d bytes: got %s, want %s", size, got, test.want)
 				}
 			}
@@ -280,7 +281,8 @@ func TestTheDecoderStreamCanOnlyCancelStreams(t *testing.T) {
 		got := 0
 		for _, b := range []byte(stream) {
 			n, err := c.Receive([]byte{b})
-			if got += n; err != nil {
+			got += n
+			if err != nil {
 				got = -1
 				break
 			}

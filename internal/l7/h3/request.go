@@ -139,7 +139,8 @@ func (r *Request) accept(kind frameType) (uint64, *Error) {
 func (r *Request) event(d *Decoder, kind frameType, payload []byte, end bool) (Event, *Error) {
 	switch {
 	case kind == frameData:
-		if r.received += int64(len(payload)); r.length >= 0 && r.received > r.length {
+		r.received += int64(len(payload))
+		if r.length >= 0 && r.received > r.length {
 			return Event{}, streamError(MessageError, "content exceeds its announced length")
 		}
 		return Event{Kind: Data, Data: payload}, nil

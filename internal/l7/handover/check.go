@@ -102,8 +102,11 @@ func (g *Group) checkLinks() error {
 	for i, b := range g.Backends {
 		if b.H1 != nil {
 			backends[end{i, 0}] = true
-		} else if addStreams(backends, i, b.H2.Conn, true); len(b.H2.Conn.Streams) == 0 {
-			return fmt.Errorf("backend connection %d has no request", i)
+		} else {
+			addStreams(backends, i, b.H2.Conn, true)
+			if len(b.H2.Conn.Streams) == 0 {
+				return fmt.Errorf("backend connection %d has no request", i)
+			}
 		}
 	}
 	for i := range g.Exchanges {

@@ -148,7 +148,8 @@ func (g *Group) Sockets() []*Socket {
 	all := make([]*Socket, 0, len(g.Clients)+len(g.Backends)+1)
 	for i := range g.Clients {
 		c := &g.Clients[i]
-		if all = append(all, &c.Socket); c.Relay != nil {
+		all = append(all, &c.Socket)
+		if c.Relay != nil {
 			all = append(all, &c.Relay.Socket)
 		}
 	}

@@ -146,13 +146,15 @@ func parseRanges(text string, length int64, ranges *[MaxRanges]ByteRange) (count
 			continue
 		}
 		r, valid := parseRange(member, length)
-		if found = true; !valid {
+		found = true
+		if !valid {
 			return 0, false
 		}
 		if r.Length == 0 {
 			continue
 		}
-		if total += r.Length; count == MaxRanges || total > length {
+		total += r.Length
+		if count == MaxRanges || total > length {
 			return 0, false
 		}
 		ranges[count] = r

@@ -24,7 +24,8 @@ func TestOnlyAStatedLifetimeAppliesToPersonalRequests(t *testing.T) {
 			if personal && anonymous {
 				want = Credentials
 			}
-			if o, _ = ReadObject(o.Append(nil)); reason != want || o.Anonymous != anonymous {
+			o, _ = ReadObject(o.Append(nil))
+			if reason != want || o.Anonymous != anonymous {
 				t.Errorf("%q, %q: reason %q, want %q; Anonymous is %v", request, response, reason, want, o.Anonymous)
 			}
 		}

@@ -19,7 +19,8 @@ func parseDate(s string, now time.Time) (seconds int64, ok bool) {
 		if dayOfWeek(s[:3]) < 0 {
 			return 0, false
 		}
-		if day = s[8:10]; day[0] == ' ' {
+		day = s[8:10]
+		if day[0] == ' ' {
 			day = day[1:]
 		}
 		month, clock, year = s[4:7], s[11:19], s[20:24]
@@ -28,7 +29,8 @@ func parseDate(s string, now time.Time) (seconds int64, ok bool) {
 		if n < 6 || !fullDayOfWeek(s[:n]) {
 			return 0, false
 		}
-		if s = s[n:]; s[:2] != ", " || s[4] != '-' || s[8] != '-' || s[11] != ' ' || !equalFold(s[20:], " GMT") {
+		s = s[n:]
+		if s[:2] != ", " || s[4] != '-' || s[8] != '-' || s[11] != ' ' || !equalFold(s[20:], " GMT") {
 			return 0, false
 		}
 		day, month, year, clock = s[2:4], s[5:8], s[9:11], s[12:20]
@@ -48,7 +50,8 @@ func dateOf(day, month, year, clock string, now time.Time) (int64, bool) {
 		return 0, false
 	}
 	if len(year) == 2 { // at most 50 years ahead
-		if y += now.Year() / 100 * 100; y > now.Year()+50 {
+		y += now.Year() / 100 * 100
+		if y > now.Year()+50 {
 			y -= 100
 		}
 	}

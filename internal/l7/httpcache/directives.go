@@ -19,7 +19,8 @@ func parseDirective(member string) directive {
 	if len(value) < 2 || value[0] != '=' {
 		return d
 	}
-	if value = value[1:]; value[0] == '"' {
+	value = value[1:]
+	if value[0] == '"' {
 		if quotedEnd(value) == len(value) {
 			d.value, d.valid = value[1:len(value)-1], name != ""
 		}

@@ -31,7 +31,8 @@ func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason
 	}
 	whole := *r
 	whole.Status, whole.Length = 200, part.Total
-	if o, reason = p.Store(q, &whole); reason == None && o.validator(r.Fields) == "" {
+	o, reason = p.Store(q, &whole)
+	if reason == None && o.validator(r.Fields) == "" {
 		reason = Range
 	}
 	return o, part, reason

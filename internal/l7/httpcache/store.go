@@ -118,7 +118,8 @@ func describesRequest(status int) bool {
 func isEventStream(r *Response) bool {
 	media, _ := lookup(r.Fields, "content-type")
 	media, _, _ = strings.Cut(media, ";")
-	if media = trimSpace(media); equalFold(media, eventStreamType) {
+	media = trimSpace(media)
+	if equalFold(media, eventStreamType) {
 		return true
 	}
 	return r.Length < 0 && (hasSuffixFold(media, "ndjson") || equalFold(media, "multipart/x-mixed-replace"))

@@ -57,7 +57,8 @@ func members(list string) iter.Seq[string] {
 			case list[i] == '"' && quotes:
 				// After a quote without an end, no later one has an end either.
 				n := quotedEnd(list[i:])
-				if quotes = n > 0; quotes {
+				quotes = n > 0
+				if quotes {
 					i += n - 1
 				}
 			}
@@ -161,7 +162,8 @@ func joined(fields []h1.Field, name string) string {
 	list, lines := "", 0
 	for i := range fields {
 		if equalFold(fields[i].Name, name) {
-			if lines++; lines == 1 {
+			lines++
+			if lines == 1 {
 				list = fields[i].Value
 			} else {
 				list = strings.Join([]string{list, fields[i].Value}, ",")

@@ -75,7 +75,8 @@ func parseCookie(pair string) Cookie {
 		pair = pair[1:]
 	}
 	name, value, _ := strings.Cut(pair, "=")
-	if value = textproto.TrimString(value); len(value) > 1 && value[0] == '"' && value[len(value)-1] == '"' {
+	value = textproto.TrimString(value)
+	if len(value) > 1 && value[0] == '"' && value[len(value)-1] == '"' {
 		value = value[1 : len(value)-1]
 	}
 	return Cookie{pair, textproto.TrimString(name), value}

@@ -177,7 +177,8 @@ func appendForwarded(b []byte, f *ForwardedFields, in *l7.Request) []byte {
 
 // appendNode appends "for=" with an address. IPv6 addresses are quoted.
 func appendNode(b []byte, a netip.Addr) []byte {
-	switch a = a.Unmap().WithZone(""); {
+	a = a.Unmap().WithZone("")
+	switch {
 	case !a.IsValid():
 		return append(b, "for=unknown"...)
 	case a.Is4():

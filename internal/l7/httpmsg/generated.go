@@ -74,7 +74,8 @@ func FixedResponse(s *l7.Session, r *config.Respond, file *File) (*l7.Response, 
 
 // fill sets the body, or the status 304 if the client has it (RFC 9110, section 13.1.2).
 func (f *File) fill(res *l7.Response, req *l7.Request) {
-	if res.Body = f.content; res.Status != 200 {
+	res.Body = f.content
+	if res.Status != 200 {
 		return
 	}
 	if !res.Header.Has("etag") {

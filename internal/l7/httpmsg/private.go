@@ -35,7 +35,8 @@ func MakePrivate(h *l7.Header) {
 func cutDirective(list string) (first, rest string) {
 	quoted := false
 	for i := range len(list) {
-		if quoted = quoted != (list[i] == '"'); list[i] == ',' && !quoted {
+		quoted = quoted != (list[i] == '"')
+		if list[i] == ',' && !quoted {
 			return strings.TrimSpace(list[:i]), list[i+1:]
 		}
 	}

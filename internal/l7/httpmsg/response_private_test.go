@@ -18,7 +18,8 @@ func TestAPrivateResponseKeepsOnlyTheDirectivesForBrowsers(t *testing.T) {
 		for value := range strings.SplitSeq(before, "|") {
 			h.Add("cache-control", value)
 		}
-		if MakePrivate(&h); len(h) != 1 || h.Get("cache-control") != want {
+		MakePrivate(&h)
+		if len(h) != 1 || h.Get("cache-control") != want {
 			t.Errorf("%s: got %v, want %s", before, h, want)
 		}
 	}

@@ -343,7 +343,8 @@ func (c *Conn) Adopt(l *Loop, fd int, u User, wasDialed bool, written uint64, un
 		l.Post(func() { c.user.Ended(err) })
 		return
 	}
-	if c.written = written; wasDialed {
+	c.written = written
+	if wasDialed {
 		c.origin = dialed
 	}
 	c.Write(unsent)

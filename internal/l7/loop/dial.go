@@ -58,7 +58,8 @@ func (c *Conn) Dial(l *Loop, to Remote, d Dialer) error {
 // cancelQueuedDial counts a queued connection that was closed. Once more than half of the queued connections are
 // closed, it removes them, because the queues can grow long while kernel memory is short.
 func (l *Loop) cancelQueuedDial() {
-	if l.canceledDials++; 2*l.canceledDials <= len(l.priorityDials)+len(l.queuedDials) {
+	l.canceledDials++
+	if 2*l.canceledDials <= len(l.priorityDials)+len(l.queuedDials) {
 		return
 	}
 	l.canceledDials = 0
@@ -127,7 +128,8 @@ func (c *Conn) dial(l *Loop, to Remote, d Dialer) error {
 	}
 	err = unix.Connect(fd, sa)
 	if err != nil && err != unix.EINPROGRESS && err != unix.EINTR {
-		if unix.Close(fd); to.Second.IsValid() {
+		unix.Close(fd)
+		if to.Second.IsValid() {
 			return c.dial(l, to.second(), d)
 		}
 		return os.NewSyscallError("connect", err)
@@ -135,7 +137,8 @@ func (c *Conn) dial(l *Loop, to Remote, d Dialer) error {
 	if err := c.init(l, fd, d, unix.EPOLLOUT); err != nil {
 		return err
 	}
-	if c.origin = connecting; to.Second.IsValid() {
+	c.origin = connecting
+	if to.Second.IsValid() {
 		if l.secondDials == nil {
 			l.secondDials = map[*Conn]Remote{}
 		}

@@ -45,7 +45,8 @@ func (l *Loop) Listen(fd int, a Acceptor) (*Listener, error) {
 	unix.CloseOnExec(fd)
 	ln := &Listener{loop: l, acceptor: a, fd: fd}
 	var err error
-	if ln.index, ln.generation, err = l.register(fd, unix.EPOLLIN, ln); err != nil {
+	ln.index, ln.generation, err = l.register(fd, unix.EPOLLIN, ln)
+	if err != nil {
 		unix.Close(fd)
 		return nil, err
 	}

@@ -208,7 +208,8 @@ func (l *Loop) Simulate(now time.Duration) {
 	l.now, l.wall, l.wallAt = now, time.Unix(1<<31, 0), 0
 	l.wheel.advance(l.now)
 	for range maxRounds {
-		if l.runDeferred(); len(l.posted) == 0 {
+		l.runDeferred()
+		if len(l.posted) == 0 {
 			return
 		}
 		(*waker)(l).ready(0)

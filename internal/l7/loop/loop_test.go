@@ -219,7 +219,8 @@ func TestBlockedOutputLeavesABufferThatIsThreeQuartersEmpty(t *testing.T) {
 		want := strings.Repeat("x", unsent)
 		c.sent = uint32(size - unsent)
 		copy(c.out[c.sent:], want)
-		if c.shrink(); (c.sent == 0) != moves || string(c.out[c.sent:]) != want {
+		c.shrink()
+		if (c.sent == 0) != moves || string(c.out[c.sent:]) != want {
 			t.Errorf("%d unsent bytes of %d are at %d in a buffer of %d", unsent, size, c.sent, cap(c.out))
 		}
 	}

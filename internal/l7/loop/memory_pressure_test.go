@@ -70,7 +70,8 @@ func TestStalledConnectionsCloseWhenKernelMemoryIsShort(t *testing.T) {
 	for i, r := range all {
 		select {
 		case got := <-r.events:
-			if cut++; got != ErrMemoryPressure.Error() {
+			cut++
+			if got != ErrMemoryPressure.Error() {
 				t.Errorf("%d ended with %q", i, got)
 			}
 			if i == 0 {

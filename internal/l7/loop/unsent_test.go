@@ -17,7 +17,8 @@ func TestTheUnsentLimitFollowsTheRate(t *testing.T) {
 	} {
 		for i := range 3_000_000 { // both marks wrap around
 			now, written = now+time.Millisecond, written+uint64(step.megabitsPerSecond)*125
-			if rate.update(now, written); i > 100 && rate.limit() != step.limit {
+			rate.update(now, written)
+			if i > 100 && rate.limit() != step.limit {
 				t.Fatalf("after %d ms at %d Mbit/s the limit is %d, want %d", i, step.megabitsPerSecond, rate.limit(), step.limit)
 			}
 		}
@@ -30,7 +31,8 @@ func TestThePacedLimitFollowsTheNetworkAndThePeer(t *testing.T) {
 		{10_000, 1 << 20, maxUnsent}, {10_000, 0, MinUnsent},
 	} {
 		rate := outputRate{doublings: pacedDoublings(&unix.TCPInfo{Pacing_rate: uint64(c.megabitsPerSecond) * 125_000, Snd_wnd: uint32(c.window)})}
-		if rate.update(time.Second, 0); rate.limit() != c.limit {
+		rate.update(time.Second, 0)
+		if rate.limit() != c.limit {
 			t.Errorf("%+v: got %d", c, rate.limit())
 		}
 	}
@@ -63,7 +65,8 @@ func TestTheKernelGetsTheUnsentLimitAndAHandoverResetsIt(t *testing.T) {
 		if room := c.Room(); limit() != 1<<20 || room != 40_000 {
 			t.Errorf("a fast connection with a send buffer of 40000 bytes has the limit %d and room for %d", limit(), room)
 		}
-		if c.Write([]byte("head")); c.Room() != 40_000-4 {
+		c.Write([]byte("head"))
+		if c.Room() != 40_000-4 {
 			t.Errorf("room for %d bytes behind 4 buffered ones", c.Room())
 		}
 		fd, _ := c.HandOver()

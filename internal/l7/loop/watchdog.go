@@ -39,7 +39,8 @@ func RunWatchdog(ctx context.Context, loops []*Loop, log *slog.Logger) {
 	for pause, next, inTurn := NewPacer(loops), busyInterval, false; pause.Wait(ctx, next, inTurn); {
 		var worked bool
 		next = idleInterval
-		if worked, inTurn = w.check(); worked {
+		worked, inTurn = w.check()
+		if worked {
 			next = busyInterval
 		}
 	}

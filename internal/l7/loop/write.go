@@ -52,7 +52,8 @@ func (c *Conn) write(p []byte, direct bool) {
 	if direct && !c.blocked && c.origin != connecting {
 		var n int
 		n, full = c.writeNow(p)
-		if p = p[n:]; len(p) == 0 || c.writeErrno != 0 {
+		p = p[n:]
+		if len(p) == 0 || c.writeErrno != 0 {
 			return
 		}
 	}
@@ -303,7 +304,8 @@ func (c *Conn) seesReadError() bool { return !c.closePending && !c.finReceived &
 
 func (c *Conn) stopWriting(err error) {
 	c.dropOutput()
-	if c.writeErrno = uint8(unix.ECONNRESET); errors.Is(err, unix.EPIPE) {
+	c.writeErrno = uint8(unix.ECONNRESET)
+	if errors.Is(err, unix.EPIPE) {
 		c.writeErrno = uint8(unix.EPIPE)
 	}
 }

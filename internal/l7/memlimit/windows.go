@@ -29,7 +29,8 @@ func (m *Watcher) ReserveWindow(network netip.Addr, have, want int64) int64 {
 	}
 	change := min(want-have, max(0, min(all-w.total, all/networkShare-w.byNetwork[network])))
 	w.total += change
-	if w.byNetwork[network] += change; w.byNetwork[network] == 0 {
+	w.byNetwork[network] += change
+	if w.byNetwork[network] == 0 {
 		delete(w.byNetwork, network)
 	}
 	return have + change

@@ -164,7 +164,8 @@ func (c *construction) closure(from subset, place syntax.EmptyOp) (waiting subse
 	var seen subset
 	var visit func(pc uint32)
 	visit = func(pc uint32) {
-		if c.steps++; seen.has(pc) {
+		c.steps++
+		if seen.has(pc) {
 			return
 		}
 		seen.add(pc)

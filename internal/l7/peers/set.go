@@ -51,7 +51,8 @@ func newSet(en *engine.Engine, s *state.CacheSharing) (*Set, error) {
 	for i, n := range slices.Concat(s.Nodes, s.Others) {
 		node := &Node{Name: n.Name, Delivery: new(Delivery)}
 		if n.Name != s.Self {
-			if node.Backend, err = en.AddPeerBackend(pool, n, secure.Client, secure.digest); err != nil {
+			node.Backend, err = en.AddPeerBackend(pool, n, secure.Client, secure.digest)
+			if err != nil {
 				return nil, err
 			}
 			c.Peers = append(c.Peers, node)

@@ -257,7 +257,8 @@ func TestARelayedResponseContinuesBehindASmallWindow(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := io.ReadAll(res.Body)
-		if res.Body.Close(); string(got) != body {
+		res.Body.Close()
+		if string(got) != body {
 			t.Fatalf("got %d of %d bytes: %v", len(got), len(body), err)
 		}
 	}

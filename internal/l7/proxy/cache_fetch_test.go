@@ -195,7 +195,8 @@ func TestTheFirstClientMayGoAway(t *testing.T) {
 				l.waiting(2)
 			}
 			o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 6\r\n\r\nabc"
-			if second.head(); second.body(3) != "abc" {
+			second.head()
+			if second.body(3) != "abc" {
 				t.Fatal("no body")
 			}
 			if when != "before the head" {

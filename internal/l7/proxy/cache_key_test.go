@@ -142,7 +142,8 @@ func TestAPurgeFindsTheKeyOfTheURLThatAClientRequested(t *testing.T) {
 			if err := l.proxy.PurgeCache(t.Context(), test.purge); err != nil {
 				t.Fatal(err)
 			}
-			if c.get(test.target); asked.Load() == before {
+			c.get(test.target)
+			if asked.Load() == before {
 				t.Errorf("%+v leaves the response of %s", test.purge, test.target)
 			}
 		}

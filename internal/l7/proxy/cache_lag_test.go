@@ -77,7 +77,8 @@ func TestAClientThatReadsNothingDelaysNoOtherReaderOfAFetch(t *testing.T) {
 			if pinned := worker.proxy.cache.Memory.Pinned.Total.Load(); pinned > test.segments {
 				t.Errorf("the stalled client pins %d segments, want at most %d", pinned, test.segments)
 			}
-			if stalled.complete(t); o.fetches.Load() > test.fetches {
+			stalled.complete(t)
+			if o.fetches.Load() > test.fetches {
 				t.Errorf("the backend got %d requests, want at most %d", o.fetches.Load(), test.fetches)
 			}
 			worker.wantNoShares()

@@ -128,7 +128,8 @@ func TestAPurgeOfAHostOrAPrefixIncludesTheKeysThatFiltersMove(t *testing.T) {
 		if err := c.proxy.PurgeCache(t.Context(), purge); err != nil {
 			t.Fatal(err)
 		}
-		if c.dial().get("/old/a"); asked.Load() > before != removes {
+		c.dial().get("/old/a")
+		if asked.Load() > before != removes {
 			t.Errorf("%+v removes the response: %v, want %v", purge, !removes, removes)
 		}
 	}

@@ -97,7 +97,8 @@ func TestABodyIsFetchedOnceMoreOnly(t *testing.T) {
 	l.waiting(len(clients) + 1)
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: \"1\"\r\nContent-Length: 8\r\n\r\nabc"
 	for _, c := range clients {
-		if c.head(); c.body(3) != "abc" {
+		c.head()
+		if c.body(3) != "abc" {
 			t.Error("a client got no part of the body")
 		}
 	}

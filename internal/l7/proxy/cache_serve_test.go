@@ -88,7 +88,8 @@ func TestOneFetchServesTheClientsOfAllWorkers(t *testing.T) {
 	}
 	o.say <- "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 6\r\n\r\nabc"
 	for i, c := range clients {
-		if c.head(); c.body(3) != "abc" {
+		c.head()
+		if c.body(3) != "abc" {
 			t.Fatalf("client %d got no body", i)
 		}
 	}

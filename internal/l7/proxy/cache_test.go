@@ -78,7 +78,8 @@ func TestAFreshResponseIsServedFromTheCache(t *testing.T) {
 		t.Errorf("no Age\n%s", r.head)
 	}
 	r.has(t, "x-number", "1")
-	if c.get("/b").want(t, "200", "hello"); asked.Load() != 2 {
+	c.get("/b").want(t, "200", "hello")
+	if asked.Load() != 2 {
 		t.Errorf("the backend got %d requests, want 2", asked.Load())
 	}
 }
@@ -137,7 +138,8 @@ func TestBodiesOfAnySizeAreStoredAndServed(t *testing.T) {
 			t.Run(fmt.Sprint(size, " ", framing), func(t *testing.T) {
 				body := pattern(size)
 				o := startOrigin(t, func(c *peer) {
-					if c.request(); framing == "length" {
+					c.request()
+					if framing == "length" {
 						c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: %d\r\n\r\n%s", size, body))
 						return
 					}

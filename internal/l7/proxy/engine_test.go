@@ -183,7 +183,8 @@ func threadTime() time.Duration {
 
 // RunLater runs one round.
 func (e *engineBench) RunLater() {
-	switch e.round++; e.round % 3 {
+	e.round++
+	switch e.round % 3 {
 	case 1:
 		if e.left <= 0 {
 			e.round = 0
@@ -218,7 +219,8 @@ func (e *engineBench) ask() {
 // countUp changes the URL of the next request.
 func (e *engineBench) countUp() {
 	for i := len("GET /some/path") - 1; ; i-- {
-		if e.request[i]++; e.request[i] <= 'z' {
+		e.request[i]++
+		if e.request[i] <= 'z' {
 			return
 		}
 		e.request[i] = 'a'

@@ -95,7 +95,8 @@ func TestASilentStreamCausesOnePING(t *testing.T) {
 	})
 	l := startLab(t, labOptions{}, strings.Replace(poolH2("http2", o.addr), "pool: app", "pool: app, timeout: { request: 1s }", 1))
 	l.setTimeoutsH2(func(t *engine.TimeoutsH2) { t.PingAfter, t.Check = 100*time.Millisecond, 20*time.Millisecond })
-	if l.dial().get("/"); pings.Load() > 1 {
+	l.dial().get("/")
+	if pings.Load() > 1 {
 		t.Errorf("the backend got %d PINGs", pings.Load())
 	}
 }

@@ -52,7 +52,8 @@ func Explain(c *config.Config, files map[string][]byte, r *l7.Request) (Explanat
 	}
 	s := router.Receive(r)
 	for i, rule := range router.Rules {
-		if out.Mismatches[i] = "listener"; rule.IsOn(r.Listener) {
+		out.Mismatches[i] = "listener"
+		if rule.IsOn(r.Listener) {
 			out.Mismatches[i] = rule.Mismatch(s, host)
 		}
 	}

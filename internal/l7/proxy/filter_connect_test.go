@@ -52,7 +52,8 @@ func TestConnectRunsOnceForHTTPSPassthroughAndQUIC(t *testing.T) {
 	var rejects atomic.Bool
 	calls := make(chan bool, 100)
 	f := l7.Filter{Connect: func(c *l7.Conn) error {
-		if calls <- c.HasRequests; rejects.Load() {
+		calls <- c.HasRequests
+		if rejects.Load() {
 			return errors.New("no")
 		}
 		return nil

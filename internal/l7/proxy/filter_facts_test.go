@@ -115,7 +115,8 @@ func TestTheLogPhaseGetsTheResult(t *testing.T) {
 	} {
 		c.get("/").want(t, "200", "ok")
 		got := <-results
-		if want.Duration, want.Connect, want.FirstByte = got.Duration, got.Connect, got.FirstByte; got != want || got.Duration == 0 {
+		want.Duration, want.Connect, want.FirstByte = got.Duration, got.Connect, got.FirstByte
+		if got != want || got.Duration == 0 {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
 	}

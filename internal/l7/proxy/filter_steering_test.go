@@ -62,7 +62,8 @@ func TestPickSeesTheUsableBackendsWithTheirLoad(t *testing.T) {
 	leastLoaded := l7.Filter{Pick: func(s *l7.Session) (best *l7.Backend, _ error) {
 		least, all := 1<<30, ""
 		for backend, active := range s.Backends(s.Pool) {
-			if all += fmt.Sprintf("%d:%d ", slices.Index(s.Pool.Backends, backend), active); active < least {
+			all += fmt.Sprintf("%d:%d ", slices.Index(s.Pool.Backends, backend), active)
+			if active < least {
 				best, least = backend, active
 			}
 		}
@@ -90,7 +91,8 @@ func TestAFilterRepeatsAPostAfterAStatus(t *testing.T) {
 	var attempts atomic.Int64
 	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		if w.Header().Set("X-Path", r.URL.Path); attempts.Add(1) == 1 || r.URL.Path == "/always" {
+		w.Header().Set("X-Path", r.URL.Path)
+		if attempts.Add(1) == 1 || r.URL.Path == "/always" {
 			w.WriteHeader(429)
 		}
 		w.Write(body)
@@ -113,7 +115,8 @@ func TestAFilterRepeatsAPostAfterAStatus(t *testing.T) {
 	} {
 		attempts.Store(0)
 		c.send(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", test.path, len(test.body), test.body))
-		if c.response().want(t, test.status, test.body); attempts.Load() != test.attempts {
+		c.response().want(t, test.status, test.body)
+		if attempts.Load() != test.attempts {
 			t.Errorf("%s: %d attempts, want %d", test.path, attempts.Load(), test.attempts)
 		}
 	}

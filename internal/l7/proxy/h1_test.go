@@ -50,7 +50,8 @@ func echo(c *peer) {
 		body, n := "", 0
 		if field(head, "transfer-encoding") == "chunked" {
 			var trailer string
-			if body, trailer = c.chunks(); trailer != "" {
+			body, trailer = c.chunks()
+			if trailer != "" {
 				body += "|" + trailer
 			}
 		} else if _, err := fmt.Sscan(field(head, "content-length"), &n); err == nil {

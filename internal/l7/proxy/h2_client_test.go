@@ -97,7 +97,8 @@ func TestHTTP2BackendsServeBothProtocols(t *testing.T) {
 			if !strings.HasSuffix(body, "\n3145728 bytes") {
 				t.Errorf("got %q", body)
 			}
-			if res, body = l.do(c, "HEAD", "/", nil); res.StatusCode != 200 || body != "" {
+			res, body = l.do(c, "HEAD", "/", nil)
+			if res.StatusCode != 200 || body != "" {
 				t.Errorf("HEAD: %v %q", res, body)
 			}
 		})

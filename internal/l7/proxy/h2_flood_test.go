@@ -190,7 +190,8 @@ func TestH2ClientsThatStopReadingGetNoMoreStreams(t *testing.T) {
 	for id := uint32(1); id < 200; id += 2 {
 		r.head(id, true, request("GET", "/")...)
 		for f := ""; !strings.HasPrefix(f, "DATA"); {
-			if f = r.next(); f == fmt.Sprintf("RST %d REFUSED_STREAM", id) {
+			f = r.next()
+			if f == fmt.Sprintf("RST %d REFUSED_STREAM", id) {
 				return
 			}
 		}

@@ -151,7 +151,8 @@ func (r *raw) body(id uint32) string {
 		}
 		switch f := f.(type) {
 		case *http2.DataFrame:
-			if b.Write(f.Data()); f.StreamID == id && f.StreamEnded() {
+			b.Write(f.Data())
+			if f.StreamID == id && f.StreamEnded() {
 				return b.String()
 			}
 		case *http2.RSTStreamFrame:

@@ -108,7 +108,8 @@ func TestH2StreamsContinueWhileTheClientReadsTheSocketBuffer(t *testing.T) {
 			time.Sleep(stall / 16)
 		}
 		f, err := r.fr.ReadFrame()
-		if longest = max(longest, time.Since(last)); longest > stall/8 {
+		longest = max(longest, time.Since(last))
+		if longest > stall/8 {
 			return // the machine has stalled the client
 		}
 		if err != nil || f.Header().Type == http2.FrameRSTStream {

@@ -58,7 +58,8 @@ func TestUnreadUploadsDoNotDelayOtherRequests(t *testing.T) {
 					r.fr.WriteSettingsAck()
 				}
 			case *http2.DataFrame:
-				if got += len(f.Data()); got == 65535 {
+				got += len(f.Data())
+				if got == 65535 {
 					close(stuck)
 				}
 				if f.StreamEnded() {
@@ -154,7 +155,8 @@ func TestInterimResponsesOfAnHTTP2BackendAreBounded(t *testing.T) {
 	for ; strings.HasPrefix(r.status, "HTTP/1.1 103"); r = c.response() {
 		heads++
 	}
-	if r.want(t, "502", "502 Bad Gateway: upstream_protocol\n"); heads != 6 {
+	r.want(t, "502", "502 Bad Gateway: upstream_protocol\n")
+	if heads != 6 {
 		t.Errorf("%d interim heads, want 6", heads)
 	}
 }
@@ -218,7 +220,8 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 		r.c.SetDeadline(time.Now().Add(patience))
 		r.head(uint32(2*i+1), true, request("GET", "/")...)
 		for got := ""; !strings.HasSuffix(got, " end"); {
-			if got = r.next(); got == "EOF" {
+			got = r.next()
+			if got == "EOF" {
 				t.Fatal(i, got)
 			}
 		}

@@ -301,7 +301,8 @@ func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 	for sent < uploadSize {
 		s.SetWriteDeadline(time.Now().Add(time.Second)) // a slow machine ends this loop earlier, which is no failure
 		n, err := s.Write(piece)
-		if sent += n; err != nil {
+		sent += n
+		if err != nil {
 			break
 		}
 	}
@@ -312,7 +313,8 @@ func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 	s.SetWriteDeadline(time.Time{})
 	for sent < uploadSize {
 		n, err := s.Write(piece[:min(len(piece), uploadSize-sent)])
-		if sent += n; err != nil {
+		sent += n
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -441,7 +443,8 @@ func TestFloodsOfRequestsAfterGoawayEndTheConnection(t *testing.T) {
 		l.proxy.server.Threads[0].Clients.Each(func(c server.ClientConn) { c.Drain(); c.(*server.ServerH3).Expired(nil) })
 	})
 	for range 10 * server.MaxResetsH3 {
-		if r.get("/"); r.conn.Context().Err() != nil {
+		r.get("/")
+		if r.conn.Context().Err() != nil {
 			break
 		}
 	}

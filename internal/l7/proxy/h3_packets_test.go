@@ -44,14 +44,16 @@ func startPacketsH3(t *testing.T) *packetsH3 {
 	c := &packetsH3{labH3: startLabH3(t, labOptions{}, listenerTLS("", closedPort(t))), number: 1000}
 	c.setTimeouts(func(to *server.TimeoutsH3) { to.Check = time.Hour })
 	var err error
-	if c.socket, err = net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(c.udp))); err != nil {
+	c.socket, err = net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(c.udp)))
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.socket.Close() })
 	var id atomic.Value
 	var replaced atomic.Bool
 	c.relay(func(d *quictest.Datagram) {
-		if d.Drop = replaced.Load(); d.Up && d.Data[0]&0x80 == 0 {
+		d.Drop = replaced.Load()
+		if d.Up && d.Data[0]&0x80 == 0 {
 			id.Store(d.Data[1 : 1+quicid.Len])
 		}
 	})

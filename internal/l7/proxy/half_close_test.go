@@ -43,7 +43,8 @@ func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 		check := func(t *testing.T, p *peer) {
 			for i, body := range c.want {
 				r := p.response()
-				if r.want(t, "200", body); field(r.head, "connection") == "close" && i < len(c.want)-1 {
+				r.want(t, "200", body)
+				if field(r.head, "connection") == "close" && i < len(c.want)-1 {
 					t.Errorf("response %d of %d closes the connection", i+1, len(c.want))
 				}
 			}

@@ -50,7 +50,8 @@ func (c retryCase) run(t *testing.T, moves bool) (status string, attempts int64)
 		client.get("/").want(t, "200", "ok")
 	}
 	client.send(fmt.Sprintf("%s /work HTTP/1.1\r\nHost: a.example\r\nContent-Length: %d\r\n\r\n%s", c.method, c.size, body))
-	if <-arrived; moves {
+	<-arrived
+	if moves {
 		moveAll(t, from, to)
 	}
 	fail <- true

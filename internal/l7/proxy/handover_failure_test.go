@@ -82,7 +82,8 @@ func TestAPanicInAHandoverAffectsOnlyItsGroup(t *testing.T) {
 			from.await(func() bool { return panics.Load() > 0 })
 			from.finishTurn()
 			to.awaitClients(2)
-			if repair(); step == "resume" {
+			repair()
+			if step == "resume" {
 				faulty.wantClosed(t)
 			} else {
 				backend.send(ok)
@@ -147,7 +148,8 @@ func TestLargeHeadsHoldOnlyTheirGroupUntilTheLastCall(t *testing.T) {
 	from.dialIdle()
 	from.proxy.engine.Memory.Limit.Store(0) // the smallest bound; a real limit would apply to the memory of all tests
 	handOver(t, from, to)
-	if from.finishTurn(); to.proxy.Stats().Connections != 1 {
+	from.finishTurn()
+	if to.proxy.Stats().Connections != 1 {
 		t.Fatalf("%d connections have moved, want only the idle one", to.proxy.Stats().Connections)
 	}
 	from.proxy.Drain(time.Now(), time.Now().Add(1990*time.Millisecond))
@@ -169,7 +171,8 @@ func TestTheBytesInTransitAreBounded(t *testing.T) {
 	for range 2 {
 		from.await(func() bool { return len(exported) > 0 })
 		h := <-exported
-		if from.finishTurn(); len(exported) > 0 {
+		from.finishTurn()
+		if len(exported) > 0 {
 			t.Error("another group is detached while 4 MiB are in transit")
 		}
 		h.Close()

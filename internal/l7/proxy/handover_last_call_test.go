@@ -96,7 +96,8 @@ func TestTheLastCallFreesAGroupThatAnHTTP3StreamHolds(t *testing.T) {
 	held, _ := from.dialTLS(&tls.Config{RootCAs: from.authority.Pool(), ServerName: "a.example"})
 	held.send("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n").head()
 	handOver(t, from.lab, to)
-	if from.finishTurn(); to.proxy.Stats().Connections != 0 {
+	from.finishTurn()
+	if to.proxy.Stats().Connections != 0 {
 		t.Fatal("the connection has moved before the last call")
 	}
 	from.proxy.Drain(time.Now(), time.Now().Add(1990*time.Millisecond))

@@ -66,7 +66,8 @@ func startShuttle(t *testing.T) *shuttle {
 	s := &shuttle{t: t, authority: newAuthority("ca"), wanted: map[string][2]int{}}
 	s.ctx, s.fail = context.WithCancelCause(t.Context())
 	var err error
-	if s.log, err = os.OpenFile(t.TempDir()+"/access.log", os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600); err != nil {
+	s.log, err = os.OpenFile(t.TempDir()+"/access.log", os.O_CREATE|os.O_APPEND|os.O_RDWR, 0o600)
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.log.Close() })
@@ -186,7 +187,8 @@ func (s *shuttle) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer w.Header().Set("X-End", "yes")
 	}
 	w.Write(c.down[:len(c.down)/2])
-	if w.(http.Flusher).Flush(); c.waitAt == 2 {
+	w.(http.Flusher).Flush()
+	if c.waitAt == 2 {
 		s.awaitMove()
 	}
 	w.Write(c.down[len(c.down)/2:])
@@ -205,7 +207,8 @@ func (s *shuttle) request(client *http.Client, base string) error {
 		up = io.MultiReader(bytes.NewReader(c.up[:half]), readerFunc(s.awaitMove), bytes.NewReader(c.up[half:]))
 	}
 	req, _ := http.NewRequestWithContext(s.ctx, "POST", base+target, io.NopCloser(up))
-	if req.ContentLength = -1; c.sizedUp && len(c.up) > 0 {
+	req.ContentLength = -1
+	if c.sizedUp && len(c.up) > 0 {
 		req.ContentLength = int64(len(c.up))
 	}
 	res, err := client.Do(req)
@@ -320,7 +323,8 @@ func TestClientsAndBackendsCannotTellAHandover(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := startShuttle(t)
-	if s.tamper = goldenRecorder(t); s.tamper == nil { // golden groups must fit shuttleDocument
+	s.tamper = goldenRecorder(t)
+	if s.tamper == nil { // golden groups must fit shuttleDocument
 		s.reloads = startReloads(s)
 	}
 	if err := s.play(testenv.Amount(40, 4)); err != nil {
@@ -351,7 +355,8 @@ func TestTheModelOfHandoversFindsPlantedFaults(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := startShuttle(t)
-			if s.tamper = tamper; s.play(8) == nil {
+			s.tamper = tamper
+			if s.play(8) == nil {
 				t.Error("the fault is not found")
 			}
 		})

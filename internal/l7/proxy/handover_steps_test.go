@@ -47,7 +47,8 @@ func startPassiveOrigin(t *testing.T) (addr string, accepted chan *peer) {
 func (p *peer) readThrough(text string) (got string, found bool) {
 	for !strings.HasSuffix(got, text) {
 		next := p.body(1)
-		if got += next; len(next) != 1 {
+		got += next
+		if len(next) != 1 {
 			return got, false
 		}
 	}

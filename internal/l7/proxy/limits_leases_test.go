@@ -38,8 +38,11 @@ func (s *sharedCaches) hold(user string, nodes ...int) (held []*peer) {
 	for _, c := range all {
 		if head := c.head(); strings.HasPrefix(head, "HTTP/1.1 200") {
 			held = append(held, c)
-		} else if c.Close(); !strings.HasPrefix(head, "HTTP/1.1 429") {
-			s.t.Errorf("got %s", head)
+		} else {
+			c.Close()
+			if !strings.HasPrefix(head, "HTTP/1.1 429") {
+				s.t.Errorf("got %s", head)
+			}
 		}
 	}
 	return held

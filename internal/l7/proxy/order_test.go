@@ -96,7 +96,8 @@ func TestEachPieceOfABodyPassesTheFiltersInOrder(t *testing.T) {
 			}
 			next <- "0\r\nX-Trailer: 2\r\n\r\n"
 			r := c.response()
-			if r.want(t, "200", "34"); field(r.trailer, "x-trailer") != "2" {
+			r.want(t, "200", "34")
+			if field(r.trailer, "x-trailer") != "2" {
 				t.Errorf("got trailers %q", r.trailer)
 			}
 			want := "a.RequestBody(1,false) b.RequestBody(1,false) c.RequestBody(1,false) " +

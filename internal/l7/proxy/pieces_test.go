@@ -79,7 +79,8 @@ func echoInPieces(c *peer) {
 		body := ""
 		if field(head, "transfer-encoding") == "chunked" {
 			var trailer string
-			if body, trailer = c.chunks(); trailer != "" {
+			body, trailer = c.chunks()
+			if trailer != "" {
 				body += " trailer"
 			}
 		} else if n := 0; field(head, "content-length") != "" {

@@ -239,7 +239,8 @@ func (l *markLab) sendH2(write func(*raw)) (received string) {
 // sendH3 writes p to a stream, and returns the response with its head decoded.
 func (l *markLab) sendH3(p []byte, end bool) string {
 	s := l.raw().open(p)
-	if s.SetDeadline(time.Now().Add(patience)); end {
+	s.SetDeadline(time.Now().Add(patience))
+	if end {
 		s.Close()
 	}
 	frames, err := io.ReadAll(s)

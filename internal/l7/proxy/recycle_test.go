@@ -85,7 +85,8 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 			x := <-entered
 			runOnLoop(l, func() {
 				serial := x.Serial
-				if disturb(x); x.Serial != serial {
+				disturb(x)
+				if x.Serial != serial {
 					t.Error("the exchange was recycled during its phase")
 				}
 			})

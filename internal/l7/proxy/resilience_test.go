@@ -31,7 +31,8 @@ func closeReused(requests *atomic.Int64) func(*peer) {
 			n := 0
 			fmt.Sscan(field(head, "content-length"), &n)
 			body := c.body(n)
-			if c.requestCount++; c.requestCount == 2 {
+			c.requestCount++
+			if c.requestCount == 2 {
 				return
 			}
 			c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(body), body))

@@ -121,7 +121,8 @@ func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 		for range 10 {
 			l.dial().get("/").want(t, "200", "ok")
 		}
-		if l.proxy.Stats(); busy.Requests.Load() != 6 {
+		l.proxy.Stats()
+		if busy.Requests.Load() != 6 {
 			t.Errorf("%.12s: its backend got %d of 11 requests", long, busy.Requests.Load())
 		}
 		stream.Conn.(*net.TCPConn).SetLinger(0)
@@ -205,7 +206,8 @@ func TestAKeyThatFailsDoesNotCountAgainstItsBackend(t *testing.T) {
 	c := l.dial()
 	for i := range 100 {
 		c.get("/bad")
-		if c.get(fmt.Sprint("/", i)); l.member(0).Load.Stats.IsSuspended() || l.member(1).Load.Stats.IsSuspended() {
+		c.get(fmt.Sprint("/", i))
+		if l.member(0).Load.Stats.IsSuspended() || l.member(1).Load.Stats.IsSuspended() {
 			t.Fatal("a backend is suspended")
 		}
 	}
@@ -371,7 +373,8 @@ func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 		gate <- struct{}{}
 		gate <- struct{}{}
 		got := posting.response()
-		if l.proxy.Stats(); !strings.Contains(got.status, post) || l.member(1).Load.Requests.Load() != 1 {
+		l.proxy.Stats()
+		if !strings.Contains(got.status, post) || l.member(1).Load.Requests.Load() != 1 {
 			t.Errorf("%s: the POST got %q, and the other backend %d requests", down, got.status, l.member(1).Load.Requests.Load())
 		}
 	}

@@ -81,7 +81,8 @@ func TestH2SlowRequestBodiesGetA408(t *testing.T) {
 		}
 	}()
 	res, body := l.do(l.h2c(), "POST", "/", from)
-	if from.Close(); res.StatusCode != 408 || body != "408 Request Timeout: slow_client\n" {
+	from.Close()
+	if res.StatusCode != 408 || body != "408 Request Timeout: slow_client\n" {
 		t.Errorf("got %d %q", res.StatusCode, body)
 	}
 }

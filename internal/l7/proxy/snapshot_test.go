@@ -44,10 +44,12 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 		t.Errorf("got %s, or lost the connections of pool a or the count of a request", got)
 	}
 	removed.EndTransit()
-	if discover("10.0.0.3:80"); len(p.engine.Loads) != 3 {
+	discover("10.0.0.3:80")
+	if len(p.engine.Loads) != 3 {
 		t.Errorf("%d backends have counters, want 3", len(p.engine.Loads))
 	}
-	if p.SetState(state.State{}); len(p.engine.View.Load().PoolViews[0].Backends) != 2 {
+	p.SetState(state.State{})
+	if len(p.engine.View.Load().PoolViews[0].Backends) != 2 {
 		t.Error("the unchanged pool ignores a new health state")
 	}
 }

@@ -66,7 +66,8 @@ func (f *flow) receive(c *peer, stream bool) error {
 		}
 		c.SetReadDeadline(time.Now().Add(2 * patience))
 		_, err = io.CopyN(&got, c.r, int64(piece))
-		if begin(); f.slow {
+		begin()
+		if f.slow {
 			time.Sleep(rand.N(4 * time.Millisecond))
 		}
 	}
@@ -129,7 +130,8 @@ func (k *spliceCase) backend(c *peer) error {
 func (k *spliceCase) client(c *peer, head string) error {
 	switch k.kind {
 	case "http":
-		if k.up.send(c.send(fmt.Sprintf("%sContent-Length: %d\r\n\r\n", head, len(k.up.data)))); k.up.reset {
+		k.up.send(c.send(fmt.Sprintf("%sContent-Length: %d\r\n\r\n", head, len(k.up.data))))
+		if k.up.reset {
 			return nil
 		}
 		c.head()
@@ -170,7 +172,8 @@ func playSplices(t *testing.T, moves bool) {
 			if _, err := fmt.Sscanf(c.request(), "GET /%d ", &i); err != nil {
 				return
 			}
-			if cases[i].served <- cases[i].backend(c); cases[i].kind != "http" {
+			cases[i].served <- cases[i].backend(c)
+			if cases[i].kind != "http" {
 				return
 			}
 		}
@@ -200,7 +203,8 @@ func playSplices(t *testing.T, moves bool) {
 				if err == nil {
 					err = <-k.served
 				}
-				if c.Close(); err != nil {
+				c.Close()
+				if err != nil {
 					s.fail(fmt.Errorf("%s: %w", k.kind, err))
 				}
 			}

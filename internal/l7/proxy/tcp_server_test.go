@@ -74,7 +74,8 @@ func TestAConnectionIsNotIdleWhileItsClientReads(t *testing.T) {
 				for range 15 {
 					before := time.Now()
 					io.CopyN(io.Discard, c, 4<<10)
-					if time.Sleep(100 * time.Millisecond); time.Since(before) > 400*time.Millisecond {
+					time.Sleep(100 * time.Millisecond)
+					if time.Since(before) > 400*time.Millisecond {
 						return // on a stalled machine the connection is idle
 					}
 				}

@@ -105,7 +105,8 @@ func TestAFloodOfFailedHandshakesHidesNoOtherFailure(t *testing.T) {
 			others = append(others, kind)
 		}
 	}
-	if slices.Sort(others); fmt.Sprint(others) != "[127.0.0.2 distrusted 127.0.0.3 not_tls 127.0.0.4 distrusted]" {
+	slices.Sort(others)
+	if fmt.Sprint(others) != "[127.0.0.2 distrusted 127.0.0.3 not_tls 127.0.0.4 distrusted]" {
 		t.Errorf("besides the flood, the list has %v", others)
 	}
 	got := lines()

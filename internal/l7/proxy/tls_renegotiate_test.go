@@ -80,7 +80,8 @@ func (s *seenText) until(t *testing.T, mark string) {
 	buffer := make([]byte, 64<<10)
 	for !strings.Contains(s.text[s.done:], mark) {
 		n, err := s.r.Read(buffer)
-		if s.text += string(buffer[:n]); err != nil {
+		s.text += string(buffer[:n])
+		if err != nil {
 			t.Fatalf("no %q: %v\n%s", mark, err, shorten(s.text[s.done:]))
 		}
 	}

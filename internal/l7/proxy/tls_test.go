@@ -155,7 +155,8 @@ type echoTLS struct {
 
 func (e *echoTLS) Received(p []byte) {
 	e.c.Write(p)
-	if e.n++; e.n%3 == 0 {
+	e.n++
+	if e.n%3 == 0 {
 		e.c.Pause()
 		e.loop.Post(e.c.Resume)
 	}

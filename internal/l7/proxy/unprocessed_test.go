@@ -63,7 +63,8 @@ func TestBackendsThatCloseEveryConnectionAreAvoided(t *testing.T) {
 	t.Parallel()
 	var serves atomic.Bool
 	bad := startOrigin(t, func(c *peer) {
-		if c.request(); serves.Load() {
+		c.request()
+		if serves.Load() {
 			c.send("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nagain")
 		}
 	})
@@ -178,7 +179,8 @@ func (r *raw) awaitData(n int) uint32 {
 			return 0
 		}
 		if d, ok := f.(*http2.DataFrame); ok {
-			if got += len(d.Data()); got >= n {
+			got += len(d.Data())
+			if got >= n {
 				return d.StreamID
 			}
 		}

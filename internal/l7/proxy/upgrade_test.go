@@ -175,7 +175,8 @@ func TestDrainsWaitForSlowClients(t *testing.T) {
 	slowly := make([]byte, 64<<10)
 	for got := 0; got < muchSize; {
 		n, err := res.Body.Read(slowly)
-		if got += n; err != nil && got < muchSize {
+		got += n
+		if err != nil && got < muchSize {
 			t.Fatalf("%d of %d bytes, then %v", got, muchSize, err)
 		}
 		time.Sleep(100 * time.Microsecond)

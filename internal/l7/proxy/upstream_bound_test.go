@@ -170,7 +170,8 @@ func TestCredentialsNeverShareAnHTTP2Connection(t *testing.T) {
 	p.get("/")
 	p.getAs("negotiate ticket")
 	p.getAs("negotiate ticket")
-	if p.get("/"); o.conns.Load() != 3 {
+	p.get("/")
+	if o.conns.Load() != 3 {
 		t.Errorf("%d connections, want a shared one and two others", o.conns.Load())
 	}
 }

@@ -97,7 +97,8 @@ func TestOnlyTheFirstUsableBackendHasConnections(t *testing.T) {
 			if open != nil {
 				open.Close()
 			}
-			if open, was = l.dial(), want; want == "" {
+			open, was = l.dial(), want
+			if want == "" {
 				open.wantClosed(t)
 			} else if got := open.send("name?\n").line(); got != want {
 				r.Fatalf("connected to %q, want %q", got, want)

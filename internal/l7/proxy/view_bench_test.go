@@ -46,7 +46,8 @@ func BenchmarkHealthChange(b *testing.B) {
 				b.Fatal(err)
 			}
 			for i := 0; b.Loop(); i++ {
-				if health[first] = lb.Down; i%2 == 0 {
+				health[first] = lb.Down
+				if i%2 == 0 {
 					health[first] = lb.Up
 				}
 				inputs := engine.ViewInputs{State: state.State{Health: health}, Old: old, Now: time.Now()}

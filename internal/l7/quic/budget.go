@@ -62,7 +62,8 @@ func (b *Budget) set(c *charge, bytes int64) {
 	if c.evicted {
 		return
 	}
-	if b.book(c, bytes); bytes > maxCharge {
+	b.book(c, bytes)
+	if bytes > maxCharge {
 		b.evict(c)
 	}
 	for b.limit > 0 && b.total > b.limit {
@@ -77,7 +78,8 @@ func (b *Budget) attach(c *charge, network netip.Addr, close func()) {
 	bytes := c.bytes
 	b.book(c, 0)
 	c.network, c.close = network, close
-	if b.book(c, bytes); c.evicted && close != nil {
+	b.book(c, bytes)
+	if c.evicted && close != nil {
 		close()
 	}
 }
@@ -107,7 +109,8 @@ func (b *Budget) book(c *charge, bytes int64) {
 
 func (b *Budget) evict(c *charge) {
 	b.book(c, 0)
-	if c.evicted = true; c.close != nil {
+	c.evicted = true
+	if c.close != nil {
 		c.close()
 	}
 }

@@ -24,7 +24,8 @@ func TestTheLargestConnectionOfTheLargestNetworkEndsFirst(t *testing.T) {
 	if modest := open("modest", "192.0.2.3", 1); b.mayGrow(many) || !b.mayGrow(modest) || len(ended) > 0 {
 		t.Errorf("near the limit, windows grow for the wrong network, or %v have ended", ended)
 	}
-	if open("new", "192.0.2.4", 10); !slices.Equal(ended, []string{"large"}) || b.Used() != 76 {
+	open("new", "192.0.2.4", 10)
+	if !slices.Equal(ended, []string{"large"}) || b.Used() != 76 {
 		t.Errorf("%v have ended, and %d bytes remain", ended, b.Used())
 	}
 }
@@ -39,10 +40,12 @@ func TestFramesAreChargedByTheirMemoryUntilTheyAreRead(t *testing.T) {
 	if want := int64(streamCost + frames*(length+frameCost+entryCost)); u.total != want || u.budget.Used() < want-chargeStep {
 		t.Errorf("%d bytes are counted and %d charged, want %d", u.total, u.budget.Used(), want)
 	}
-	if u.consumed(0, frames*length); u.total != streamCost+frames*entryCost {
+	u.consumed(0, frames*length)
+	if u.total != streamCost+frames*entryCost {
 		t.Errorf("%d bytes are counted after the read", u.total)
 	}
-	if u.add(maxCharge); !u.charge.evicted || u.budget.Used() != 0 {
+	u.add(maxCharge)
+	if !u.charge.evicted || u.budget.Used() != 0 {
 		t.Error("a connection may exceed its limit")
 	}
 }
@@ -50,7 +53,8 @@ func TestFramesAreChargedByTheirMemoryUntilTheyAreRead(t *testing.T) {
 func TestLargeWindowsNeedRoomInTheBudget(t *testing.T) {
 	b, one, other := &Budget{limit: 1 << 30}, &charge{network: netip.MustParseAddr("192.0.2.1")}, netip.MustParseAddr("192.0.2.2")
 	for _, step := range [][3]int64{{0, maxStreamWindow, maxStreamWindow}, {1 << 26, streamWindow, maxStreamWindow}, {1 << 29, streamWindow, streamWindow}} {
-		if b.book(one, step[0]); b.streamWindow(one.network) != step[1] || b.streamWindow(other) != step[2] {
+		b.book(one, step[0])
+		if b.streamWindow(one.network) != step[1] || b.streamWindow(other) != step[2] {
 			t.Errorf("%v: got %d and %d", step, b.streamWindow(one.network), b.streamWindow(other))
 		}
 	}

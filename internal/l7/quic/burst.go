@@ -52,7 +52,8 @@ func (c *udpConn) sendJoined(data, control []byte, to *net.UDPAddr) error {
 		b.to.Store(to)
 		b.control = append(b.control[:0], control...)
 	}
-	if b.data = append(b.data, data...); !full || len(b.data) > 2*maxWrite {
+	b.data = append(b.data, data...)
+	if !full || len(b.data) > 2*maxWrite {
 		return c.flushBurst()
 	}
 	if b.timer == nil {

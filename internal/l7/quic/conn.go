@@ -40,7 +40,8 @@ type Conn struct {
 
 // start passes the connection to the owner, and its streams from then on.
 func (c *Conn) start() {
-	if c.socket.options.Accepted(c); c.user == nil {
+	c.socket.options.Accepted(c)
+	if c.user == nil {
 		return
 	}
 	context.AfterFunc(c.raw.Context(), func() { c.post(c.ended) })

@@ -116,7 +116,8 @@ func (f *forwarder) successor(id []byte) (uint16, bool) {
 		if f.inbox.siblings.accepts(f.successors[at]) {
 			return f.successors[at], true
 		}
-		if f.successors = slices.Delete(f.successors, at, at+1); len(f.successors) == 0 {
+		f.successors = slices.Delete(f.successors, at, at+1)
+		if len(f.successors) == 0 {
 			return f.successor(id) // all of them have left as well, so search again
 		}
 	}

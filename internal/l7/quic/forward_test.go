@@ -72,7 +72,8 @@ func FuzzForwardedPackets(f *testing.F) {
 	f.Add(packet{control: []byte("control"), data: []byte("\xc0\x00\x00\x00\x01\x08a new ID")}.appendTo(nil))
 	f.Fuzz(func(t *testing.T, message []byte) {
 		p, ok := parsePacket(message)
-		if destinationID(p.data); ok && len(p.appendTo(nil)) != len(message) {
+		destinationID(p.data)
+		if ok && len(p.appendTo(nil)) != len(message) {
 			t.Errorf("got %v", p)
 		}
 	})

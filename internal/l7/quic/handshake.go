@@ -207,7 +207,8 @@ func (c *handshakeCounts) remove(client netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.total--
-	if c.byClient[client]--; c.byClient[client] == 0 {
+	c.byClient[client]--
+	if c.byClient[client] == 0 {
 		delete(c.byClient, client)
 	}
 }

@@ -53,10 +53,12 @@ func openInbox(s siblings, arrived func()) (*inbox, error) {
 }
 
 func (in *inbox) bind() (err error) {
-	if in.listener, err = net.ListenUnix("unixpacket", &net.UnixAddr{Name: in.siblings.inboxName(in.number)}); err != nil {
+	in.listener, err = net.ListenUnix("unixpacket", &net.UnixAddr{Name: in.siblings.inboxName(in.number)})
+	if err != nil {
 		return err
 	}
-	if in.marker, err = net.ListenPacket("unixgram", in.siblings.markerName(in.number)); err != nil {
+	in.marker, err = net.ListenPacket("unixgram", in.siblings.markerName(in.number))
+	if err != nil {
 		in.listener.Close()
 	}
 	return err

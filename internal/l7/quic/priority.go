@@ -78,7 +78,8 @@ func (c *Conn) removeWriter(s *Stream, n int) {
 		s.applyPriority()
 	}
 	i := slices.Index(c.writers, s)
-	if c.writers = slices.Delete(c.writers, i, i+1); i == 0 {
+	c.writers = slices.Delete(c.writers, i, i+1)
+	if i == 0 {
 		c.overtaken = 0
 		return
 	}
@@ -90,7 +91,8 @@ func (c *Conn) overtake(n int) {
 	if !c.prioritized || len(c.writers) == 0 {
 		return
 	}
-	if c.overtaken += n; c.overtaken < maxOvertaken {
+	c.overtaken += n
+	if c.overtaken < maxOvertaken {
 		return
 	}
 	first := c.writers[0]
@@ -125,7 +127,8 @@ func (c *Conn) PromoteLeftovers() {
 	for ; n < len(c.leftovers) && (len(c.leftovers)-n > maxLeftovers || c.loop().Now()-c.leftovers[n].closedAt >= leftoverAge); n++ {
 		promote(c.leftovers[n].send)
 	}
-	if c.leftovers = slices.Delete(c.leftovers, 0, n); len(c.leftovers) == 0 {
+	c.leftovers = slices.Delete(c.leftovers, 0, n)
+	if len(c.leftovers) == 0 {
 		c.leftovers = nil
 	}
 }

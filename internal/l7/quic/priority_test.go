@@ -63,16 +63,19 @@ func TestAnOvertakenStreamIsPromotedForAMoment(t *testing.T) {
 		high.permits <- maxOvertaken / 4
 		l.runNext()
 	}
-	if s.SetPriority(6, true); low.urgency != 0 || s.MayBeOvertaken() {
+	s.SetPriority(6, true)
+	if low.urgency != 0 || s.MayBeOvertaken() {
 		t.Fatal("not promoted")
 	}
 	low.permits <- promotedBytes
-	if l.runNext(); low.urgency != 6 {
+	l.runNext()
+	if low.urgency != 6 {
 		t.Errorf("urgency %d after the promotion", low.urgency)
 	}
 	low.permits <- 3 * promotedBytes
 	l.runNext()
-	if s.Flush(); !s.Finished() || low.urgency != 0 {
+	s.Flush()
+	if !s.Finished() || low.urgency != 0 {
 		t.Errorf("the FIN has the urgency %d", low.urgency)
 	}
 }
@@ -103,11 +106,13 @@ func TestShortResponsesDoNotStarve(t *testing.T) {
 	_, before := sendResponse(c, 7, 100)
 	_, long := sendResponse(c, 1, maxDirect)
 	s, behind := sendResponse(c, 7, 100)
-	if c.PromoteLeftovers(); before.urgency != 7 || !s.MayBeOvertaken() {
+	c.PromoteLeftovers()
+	if before.urgency != 7 || !s.MayBeOvertaken() {
 		t.Fatalf("the first has the urgency %d; the second can be promoted: %v", before.urgency, s.MayBeOvertaken())
 	}
 	l.now += leftoverAge
-	if c.PromoteLeftovers(); before.urgency != 0 || c.leftovers != nil {
+	c.PromoteLeftovers()
+	if before.urgency != 0 || c.leftovers != nil {
 		t.Errorf("urgency %d, and %d leftovers", before.urgency, len(c.leftovers))
 	}
 	long.permits <- maxDirect

@@ -94,7 +94,8 @@ func (s *Stream) runRead() {
 	for pool := firstBuffers; ; pool = nextBuffers {
 		buffer := pool.Get().(*[]byte)
 		n, err := s.receive.Read(*buffer)
-		if s.conn.unread.consumed(s.receive.StreamID(), n); err != nil {
+		s.conn.unread.consumed(s.receive.StreamID(), n)
+		if err != nil {
 			if err != io.EOF {
 				s.receive.CancelRead(0) // further frames are discarded; the client gets no STOP_SENDING
 			}
@@ -137,7 +138,8 @@ func (s *Stream) deliver() {
 	if err != nil {
 		return
 	}
-	if s.held = s.paused && !s.silent(); !s.held {
+	s.held = s.paused && !s.silent()
+	if !s.held {
 		s.resume <- struct{}{}
 	}
 }
@@ -148,7 +150,8 @@ func (s *Stream) postpone() bool {
 	if s.opened || s.Unidirectional() || c.closed || !c.handshaking() {
 		return false
 	}
-	if s.early = c.user.Replayable(s.input); s.early {
+	s.early = c.user.Replayable(s.input)
+	if s.early {
 		return false
 	}
 	s.input = bytes.Clone(s.input)
@@ -301,7 +304,8 @@ func (s *Stream) wrote(p []byte) {
 	if s.silent() {
 		return
 	}
-	if s.Flush(); s.writing == 0 {
+	s.Flush()
+	if s.writing == 0 {
 		s.user.Writable()
 	}
 }

@@ -111,7 +111,8 @@ func TestJoinedPacketsOfOtherSocketsCauseNoReset(t *testing.T) {
 	send("#7a") // its socket has ended, or the kernel would have selected that
 	send("#0a")
 	want := tokens()
-	if send("#7a", "#1a", "???", "#0a"); tokens() != want {
+	send("#7a", "#1a", "???", "#0a")
+	if tokens() != want {
 		t.Error("the socket has reset the connection of another one")
 	}
 	for _, want := range []bool{true, false} {

@@ -163,7 +163,8 @@ func TestUsesOfAKilledProcessEnd(t *testing.T) {
 	var use Use
 	for _, o := range []*Table{dies, dies, lives} {
 		var ok bool
-		if use, ok = o.Acquire(1<<countBits, 3); !ok {
+		use, ok = o.Acquire(1<<countBits, 3)
+		if !ok {
 			t.Fatal("not acquired")
 		}
 	}
@@ -207,7 +208,8 @@ func TestUsesMoveBetweenProcesses(t *testing.T) {
 	}
 	done.Store(true)
 	watch.Wait()
-	if from.Close(); count(third, key) != limit {
+	from.Close()
+	if count(third, key) != limit {
 		t.Errorf("%d uses are left after the end of the first process, want %d", count(third, key), limit)
 	}
 	for _, use := range uses {

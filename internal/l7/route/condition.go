@@ -74,7 +74,8 @@ func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) 
 		return nil, nil
 	}
 	c = &Condition{role: role}
-	if c.when, err = newListenerMatchers(f.When, files); err == nil {
+	c.when, err = newListenerMatchers(f.When, files)
+	if err == nil {
 		c.unless, err = newListenerMatchers(f.Unless, files)
 	}
 	return c, err
@@ -105,7 +106,8 @@ func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	if unambiguous || !strings.HasPrefix(path, "/") {
 		return r
 	}
-	if r.path = l7.CanonicalPath(path); normalize {
+	r.path = l7.CanonicalPath(path)
+	if normalize {
 		path = l7.Normal(path)
 	}
 	all, err := urlpath.Readings(path)
@@ -127,7 +129,8 @@ func (r *Readings) agree(c *Condition, want bool) bool {
 		if k.unknownMethod && method == strings.ToUpper(method) {
 			break
 		}
-		if k.path = r.path; k.unknownMethod && c.holds(&k) != want || !c.holdsForOtherValues(&k, want) {
+		k.path = r.path
+		if k.unknownMethod && c.holds(&k) != want || !c.holdsForOtherValues(&k, want) {
 			return false
 		}
 		for _, k.path = range r.paths {

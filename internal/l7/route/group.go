@@ -146,14 +146,16 @@ func (s *search) group(g *routeGroup) {
 	if g.hasQueries {
 		for p := range urlquery.Parameters(r.Query(), s.values.semicolons) {
 			name := strings.TrimLeft(urlquery.Decode(p.Name), " ") // see Parameter.HasName
-			if left -= s.named(g, conditionOf(byQuery, name, urlquery.Decode(p.Value))); left < 0 {
+			left -= s.named(g, conditionOf(byQuery, name, urlquery.Decode(p.Value)))
+			if left < 0 {
 				break
 			}
 		}
 	}
 	if g.hasCookies {
 		for c := range httpfield.Cookies(r.Header) {
-			if left -= s.named(g, conditionOf(byCookie, c.Name, c.Value)); left < 0 {
+			left -= s.named(g, conditionOf(byCookie, c.Name, c.Value))
+			if left < 0 {
 				break
 			}
 		}
@@ -165,7 +167,8 @@ func (s *search) group(g *routeGroup) {
 
 // named searches the routes that require this name, with this value or with any. It returns how many it compared.
 func (s *search) named(g *routeGroup, c condition) (compared int) {
-	if compared = s.list(g.byCondition[c]); g.hasNames {
+	compared = s.list(g.byCondition[c])
+	if g.hasNames {
 		compared += s.list(g.byCondition[condition{name: c.name, anyValue: true}])
 	}
 	return compared

@@ -90,10 +90,12 @@ func newMatcher(m *config.Conditions, not []config.Conditions, position int, fil
 	out.rareConditions = &noConditions
 	if not != nil || len(m.Method)+len(m.Client)+len(m.Header)+len(m.Query)+len(m.Cookie) > 0 {
 		out.rareConditions = &rareConditions{methods: m.Method}
-		if out.values, err = newValueMatches(m, position); err != nil {
+		out.values, err = newValueMatches(m, position)
+		if err != nil {
 			return out, err
 		}
-		if out.clients, err = newClients(m.Client, files); err != nil {
+		out.clients, err = newClients(m.Client, files)
+		if err != nil {
 			return out, err
 		}
 	}
@@ -149,12 +151,14 @@ func newPaths(texts []string, position int) (paths []pathMatch, err error) {
 	for _, text := range texts {
 		var p pathMatch
 		if pattern, ok := strings.CutPrefix(text, "~"); ok {
-			if p.pattern, err = patterns.Compile(pattern, position+len(paths)); err != nil {
+			p.pattern, err = patterns.Compile(pattern, position+len(paths))
+			if err != nil {
 				return nil, fmt.Errorf("path %q: %w", text, err)
 			}
 		} else {
 			text, p.exact = strings.CutPrefix(text, "=")
-			if p.path = l7.CanonicalPath(text); !p.exact && (p.path == "" || p.path == "/") {
+			p.path = l7.CanonicalPath(text)
+			if !p.exact && (p.path == "" || p.path == "/") {
 				return nil, nil
 			}
 		}

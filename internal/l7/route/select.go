@@ -80,7 +80,8 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *
 // strictest compares the routes for all readings of a request, and returns the one that has all the others' filters.
 // first is the route for the canonical reading. unambiguous is set if all backends read the path alike.
 func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (route *Rule, err error) {
-	if route = x.withValueReadings(first, &k); route == nil {
+	route = x.withValueReadings(first, &k)
+	if route == nil {
 		return first, errUnclearValues
 	}
 	if unambiguous {
@@ -96,10 +97,12 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	}
 	for _, reading := range all {
 		k.path = urlpath.DecodeEscapes(reading, urlpath.Visible)
-		if route = route.stricterOf(x.firstRule(&k)); route == nil {
+		route = route.stricterOf(x.firstRule(&k))
+		if route == nil {
 			return first, fmt.Errorf("%w: one is %s", errUnclearPath, k.path)
 		}
-		if route = x.withValueReadings(route, &k); route == nil {
+		route = x.withValueReadings(route, &k)
+		if route == nil {
 			return first, errUnclearValues
 		}
 	}
@@ -117,7 +120,8 @@ func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 		if k.values.semicolons && !semicolons || k.values.spellings && !k.spellings {
 			continue
 		}
-		if route = route.stricterOf(x.firstRule(k)); route == nil {
+		route = route.stricterOf(x.firstRule(k))
+		if route == nil {
 			break
 		}
 	}

@@ -232,7 +232,8 @@ func drawListener(t *rapid.T) *testListener {
 		routes = append(routes, r)
 	}
 	var err error
-	if l.index, err = NewTable(routes); err != nil {
+	l.index, err = NewTable(routes)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return l

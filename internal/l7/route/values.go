@@ -108,10 +108,12 @@ func (c *valueMatch) isMet(k *lookup) bool {
 	count, found := 0, false
 	lenient := k.values.spellings != (c.source == fromQuery)
 	see := func(value string, exact bool) {
-		if k.spellings = k.spellings || !exact; !exact && !lenient {
+		k.spellings = k.spellings || !exact
+		if !exact && !lenient {
 			return
 		}
-		if count++; count == 1 || k.values.uses == lastValue || k.values.uses == anyValue && !found {
+		count++
+		if count == 1 || k.values.uses == lastValue || k.values.uses == anyValue && !found {
 			found = c.accepts(value)
 		}
 	}

@@ -195,15 +195,18 @@ type connectionLimits struct {
 func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits connectionLimits) (u connectionUses, reason lb.Reason) {
 	var ok bool
 	if !limits.ofNode {
-		if u.total, ok = c.table.Acquire(c.total, limits.total); !ok {
+		u.total, ok = c.table.Acquire(c.total, limits.total)
+		if !ok {
 			return u, lb.ConnectionLimit
 		}
 	}
-	if u.listener, ok = c.table.Acquire(listener, limits.listener); !ok {
+	u.listener, ok = c.table.Acquire(listener, limits.listener)
+	if !ok {
 		c.release(u)
 		return u, lb.ConnectionLimit
 	}
-	if u.client, ok = c.acquireClient(client, limits.client); !ok {
+	u.client, ok = c.acquireClient(client, limits.client)
+	if !ok {
 		c.release(u)
 		return u, lb.ClientLimit
 	}

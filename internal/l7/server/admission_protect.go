@@ -124,7 +124,8 @@ func (p *protection) lookUp(source netip.Addr) (blocked, listed bool) {
 	source = source.Unmap()
 	for _, bits := range p.lengths {
 		prefix, _ := source.Prefix(bits) // invalid if it is too long for IPv4
-		if blocked, listed = p.blocked[prefix]; listed {
+		blocked, listed = p.blocked[prefix]
+		if listed {
 			return blocked, true
 		}
 	}

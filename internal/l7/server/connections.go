@@ -50,7 +50,8 @@ func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connectio
 		if !ok {
 			return
 		}
-		if found.Matched++; q.Close {
+		found.Matched++
+		if q.Close {
 			closing = append(closing, c)
 		}
 		if i, _ := slices.BinarySearchFunc(first, s, oldestFirst); i < q.Limit && (len(first) < q.Limit || oldestFirst(s, first[q.Limit-1]) < 0) {
@@ -126,7 +127,8 @@ func (s selected) describe() stats.Connection {
 	var backend *engine.Backend
 	switch c := s.conn.(type) {
 	case *ServerH1:
-		if d.Protocol = "http/1"; c.Req != nil {
+		d.Protocol = "http/1"
+		if c.Req != nil {
 			d.State = "request head"
 		} else if c.Transport.Buffered() > 0 {
 			d.State = "client reads"
@@ -136,7 +138,8 @@ func (s selected) describe() stats.Connection {
 	case *ServerH3:
 		d.Protocol = "http/3"
 	case *tcpProxy:
-		if d.Protocol, d.State, backend = "tcp", "open", c.upstream.backend; c.upstream.isQueued() {
+		d.Protocol, d.State, backend = "tcp", "open", c.upstream.backend
+		if c.upstream.isQueued() {
 			d.State = "queue"
 		} else if !c.upstream.connected {
 			d.State = "connect"

@@ -67,7 +67,8 @@ func (t *Thread) Drain(half time.Duration) {
 	for _, a := range t.H3.Listeners {
 		a.Leave()
 	}
-	if t.drainBegan = t.Loop.Now(); t.scan.give == nil {
+	t.drainBegan = t.Loop.Now()
+	if t.scan.give == nil {
 		t.Clients.Each(t.release)
 	} else {
 		t.scan.Expired(nil)

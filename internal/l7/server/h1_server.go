@@ -199,7 +199,8 @@ func (s *ServerH1) readHead(p []byte) []byte {
 		s.Req = req
 	}
 	if !s.noPreface {
-		if p = s.sniff(p); p == nil {
+		p = s.sniff(p)
+		if p == nil {
 			return nil
 		}
 	}

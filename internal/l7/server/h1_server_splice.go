@@ -22,7 +22,8 @@ func (s *ServerH1) SpliceTarget() (loop.Transport, int64) {
 func (s *ServerH1) Spliced(n int) {
 	req := s.Req
 	if s.state == serverBody {
-		if req.body.Skip(n); req.body.Done() {
+		req.body.Skip(n)
+		if req.body.Done() {
 			s.state = serverResponse
 		}
 	}

@@ -87,7 +87,8 @@ func (c *ServerH2) Received(p []byte) {
 		c.notePartial()
 		c.scheduleFlush()
 	case serverLinger:
-		if c.droppedBytes += int32(len(p)); c.droppedBytes > maxGoawayInput {
+		c.droppedBytes += int32(len(p))
+		if c.droppedBytes > maxGoawayInput {
 			c.closeNow()
 		}
 	}
@@ -209,7 +210,8 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		st.x.Reject(&st.request, &l7.Error{Status: 503, Reason: lb.Overload})
 		return
 	}
-	if st.noteWindow(); c.overStalledLimit() {
+	st.noteWindow()
+	if c.overStalledLimit() {
 		st.refuseStalledClient()
 		return
 	}

@@ -49,7 +49,8 @@ func (a *alternatives) add(listener string, port uint16) {
 func (a *alternatives) remove(listener string, withdrawn bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.sockets[listener]--; a.sockets[listener] > 0 {
+	a.sockets[listener]--
+	if a.sockets[listener] > 0 {
 		return
 	}
 	delete(a.sockets, listener)
@@ -73,7 +74,8 @@ func (a *alternatives) set(listener, text string) {
 	if old := a.texts.Load(); old != nil {
 		maps.Copy(texts, *old)
 	}
-	if texts[listener] = text; text == "" {
+	texts[listener] = text
+	if text == "" {
 		delete(texts, listener)
 	}
 	if len(texts) == 0 {

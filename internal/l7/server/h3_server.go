@@ -69,7 +69,8 @@ func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 	c.budget.Earn(MaxControlH3, MaxControlH3)
 	conn.SetUser(c)
 	t.Clients.add(c)
-	if c.control = conn.OpenControl(); c.control == nil {
+	c.control = conn.OpenControl()
+	if c.control == nil {
 		c.close(h3.StreamCreationError, "no control stream permitted")
 		return
 	}
@@ -401,7 +402,8 @@ type ControlH3 struct {
 // Received implements quic.StreamUser.
 func (s *ControlH3) Received(p []byte, end bool) {
 	if !s.Typed {
-		if p = s.readType(p); !s.Typed {
+		p = s.readType(p)
+		if !s.Typed {
 			if end { // a stream may end before its type (RFC 9114, section 6.2)
 				s.stream.Release()
 			}

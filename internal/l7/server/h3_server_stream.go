@@ -215,7 +215,8 @@ func (st *streamH3) malformed(h *h2.Head, err error) {
 	c := st.c
 	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadFraming, Err: err}
 	if !st.began {
-		if e.Reason = lb.BadRequest; h == nil {
+		e.Reason = lb.BadRequest
+		if h == nil {
 			h = &h2.Head{}
 		}
 		_ = st.build(h, l7.HTTP30, c.client)
@@ -382,7 +383,8 @@ func (st *streamH3) setStalled(stalled bool) {
 		return
 	}
 	change := -1
-	if st.stalled = stalled; stalled {
+	st.stalled = stalled
+	if stalled {
 		change = 1
 	}
 	st.c.stalledStreams += change

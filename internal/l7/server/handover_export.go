@@ -40,7 +40,8 @@ func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 	}
 	var out *handover.Group
 	err := t.Server.contain("export", func() error {
-		if g = t.explore(conn, s.reads, s.blocked, findsAll); g.obstacle == handover.None {
+		g = t.explore(conn, s.reads, s.blocked, findsAll)
+		if g.obstacle == handover.None {
 			out = t.copyExchanges(g)
 		}
 		return nil

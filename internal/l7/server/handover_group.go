@@ -54,7 +54,8 @@ type culprit struct {
 // all culprits.
 func (t *Thread) explore(first ClientConn, reads handover.Formats, blocked map[engine.BackendConn]bool, findsAll bool) *group {
 	g := new(group)
-	if g.obstacle = g.addClient(t, first); g.obstacle != handover.None {
+	g.obstacle = g.addClient(t, first)
+	if g.obstacle != handover.None {
 		return g
 	}
 	for i := 0; i < len(g.clients); i++ {
@@ -63,7 +64,8 @@ func (t *Thread) explore(first ClientConn, reads handover.Formats, blocked map[e
 			if o != handover.None && i > 0 {
 				o = handover.Shared
 			}
-			if g.obstacle = cmp.Or(g.obstacle, o); g.obstacle != handover.None && !findsAll {
+			g.obstacle = cmp.Or(g.obstacle, o)
+			if g.obstacle != handover.None && !findsAll {
 				return g
 			}
 		}

@@ -203,7 +203,8 @@ func (t *Thread) adoptH1(from *handover.Client, c *Client) *ServerH1 {
 	}
 	s.Req, s.closeAfterResponse, s.state = t.requestStates.Get(), r.IsLast, serverBody
 	s.Req.noBody, s.Req.bodyLeft = r.NoBody, r.BodyLeft
-	if s.Req.body.Import(&r.Body, &t.Engine.View.Load().Limits); s.Req.body.Done() {
+	s.Req.body.Import(&r.Body, &t.Engine.View.Load().Limits)
+	if s.Req.body.Done() {
 		s.state = serverResponse
 	}
 	switch {
@@ -287,7 +288,8 @@ func (s *ServerH1) adoptExchange(from *handover.Exchange, p *engine.Place) *engi
 	req.x = s.thread.ImportExchange(s, &req.request, from, p)
 	req.x.Owner = &s.owner
 	if from.IsTunnel() {
-		if s.state, s.closeAfterResponse = serverTunnel, true; from.Response.Complete {
+		s.state, s.closeAfterResponse = serverTunnel, true
+		if from.Response.Complete {
 			s.Transport.CloseWrite() // the sending process may not have sent the FIN yet
 		}
 	}

@@ -120,7 +120,8 @@ func (s *scan) run() {
 		return
 	}
 	for range scanAtOnce {
-		if s.next = min(s.next, t.Clients.Length); s.next == 0 {
+		s.next = min(s.next, t.Clients.Length)
+		if s.next == 0 {
 			// The pass is complete.
 			s.retired = s.retired || s.retires
 			s.blocked = nil
@@ -128,7 +129,8 @@ func (s *scan) run() {
 			s.interval = min(s.interval*5/4, maxScanInterval)
 			return
 		}
-		if s.waits.Store(true); !t.Server.hasRoomInTransit() {
+		s.waits.Store(true)
+		if !t.Server.hasRoomInTransit() {
 			return // landed continues the pass
 		}
 		s.waits.Store(false)
@@ -154,7 +156,8 @@ func (s *scan) visit(conn ClientConn) {
 		if s.blocked == nil {
 			s.blocked = map[engine.BackendConn]bool{}
 		}
-		if s.blocked[b] = true; s.retires {
+		s.blocked[b] = true
+		if s.retires {
 			b.Retire()
 		}
 	}

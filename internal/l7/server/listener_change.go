@@ -20,7 +20,8 @@ import (
 func (srv *Server) FollowListeners(now *engine.Snapshot) {
 	srv.OnEachThread(func(t *Thread) {
 		changes := compareListeners(t.followed, now)
-		if t.followed = now; changes == nil {
+		t.followed = now
+		if changes == nil {
 			return
 		}
 		for _, a := range t.listeners { // the old sockets keep accepting until the worker replaces them

@@ -129,7 +129,8 @@ func (p *postgresConn) cancel(request []byte) {
 	for i, b := range backends {
 		c := &p.cancels[i]
 		c.owner, c.pool = p, b.Pool
-		if c.open = c.conn.Dial(p.thread.Loop, b.Endpoint.Remote, c) == nil; c.open {
+		c.open = c.conn.Dial(p.thread.Loop, b.Endpoint.Remote, c) == nil
+		if c.open {
 			p.pending++
 		}
 	}
@@ -255,7 +256,8 @@ func (c *cancelConn) Connected(err error) {
 func (c *cancelConn) Ended(error) {
 	c.conn.Close()
 	c.open = false
-	if c.owner.pending--; c.owner.pending == 0 {
+	c.owner.pending--
+	if c.owner.pending == 0 {
 		c.owner.finish()
 	}
 }

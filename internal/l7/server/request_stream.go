@@ -38,7 +38,8 @@ func (st *streamRequest) build(h *h2.Head, version l7.Version, client *Client) *
 			continue
 		}
 		keep, err := h1.CheckField(f.Name, f.Value, limits)
-		if bad = firstError(bad, err); keep {
+		bad = firstError(bad, err)
+		if keep {
 			header = append(header, l7.Field(*f))
 		}
 	}
@@ -53,7 +54,8 @@ func (st *streamRequest) build(h *h2.Head, version l7.Version, client *Client) *
 	bad = firstError(bad, h1.CheckTarget(r.Method, r.Target, limits))
 	authority, err := h1.CheckHost(r.Host)
 	st.authority = authority
-	if bad = firstError(bad, err); bad != nil {
+	bad = firstError(bad, err)
+	if bad != nil {
 		return httpmsg.RequestError(bad)
 	}
 	return nil

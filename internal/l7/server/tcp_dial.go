@@ -144,7 +144,8 @@ func (d *tcpDial) connectOr(e *l7.Error) {
 		}
 		d.backend = b
 		if !b.HasWaitersBefore(choice.IsFree) && d.backend.ReserveDial(d.thread) {
-			if e = d.dial(); e == nil {
+			e = d.dial()
+			if e == nil {
 				return
 			}
 			if e.Reason != lb.ConnectFailed { // the proxy lacks resources: another backend would not help
@@ -167,7 +168,8 @@ func (d *tcpDial) connectOr(e *l7.Error) {
 func (d *tcpDial) dial() *l7.Error {
 	b := d.backend
 	defer b.EndReservation()
-	if b.Load.Begin(); b.IsDrained() { // b was drained after it was selected
+	b.Load.Begin()
+	if b.IsDrained() { // b was drained after it was selected
 		b.End()
 		d.backend = nil
 		d.useState(d.thread.Engine.View.Load())
@@ -190,7 +192,8 @@ func (d *tcpDial) dial() *l7.Error {
 
 // TryBackend implements the waiter of Thread.Enqueue, as does Reselect.
 func (d *tcpDial) TryBackend(b *engine.Backend) bool {
-	if d.useState(d.thread.Engine.View.Load()); !b.ReserveDial(d.thread) {
+	d.useState(d.thread.Engine.View.Load())
+	if !b.ReserveDial(d.thread) {
 		return false
 	}
 	d.backend = b

@@ -45,7 +45,8 @@ func (t *Thread) serveTLS(fd int, client *Client, l *engine.Listener, received [
 // handshakeDone handles the end of the handshake.
 func (s *HandshakeConn) handshakeDone(err error) {
 	if err == nil {
-		if s.client.security = s.Transport.Security(); s.client.security.ALPN != certs.ACMETLS {
+		s.client.security = s.Transport.Security()
+		if s.client.security.ALPN != certs.ACMETLS {
 			err = s.thread.admitsAfterHandshake(s.client)
 		}
 	}

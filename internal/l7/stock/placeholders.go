@@ -200,7 +200,8 @@ func (s *Session) named(v placeholder.Value, isKey bool) (first string, err erro
 	}
 	count := 0
 	part.Values(r.Header, r.Target, v.Name, func(value string, exact bool) {
-		if count++; exact && !found {
+		count++
+		if exact && !found {
 			first, found = value, true
 		}
 	})

@@ -225,7 +225,8 @@ func (p *parser) quoted() (Value, bool) {
 			return Value{}, false
 		case c == '\\':
 			escaped = true
-			if i++; i == len(p.rest) || p.rest[i] != '"' && p.rest[i] != '\\' {
+			i++
+			if i == len(p.rest) || p.rest[i] != '"' && p.rest[i] != '\\' {
 				return Value{}, false
 			}
 		case c == '"':

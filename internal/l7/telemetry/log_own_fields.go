@@ -21,7 +21,8 @@ type OwnFields []l7.Field
 func (all *OwnFields) Set(name, text string) bool {
 	i := slices.IndexFunc(*all, func(f l7.Field) bool { return f.Name == name })
 	if i < 0 {
-		if i = len(*all); i >= MaxOwnFields || !isOwnName(name) {
+		i = len(*all)
+		if i >= MaxOwnFields || !isOwnName(name) {
 			return false
 		}
 		*all = append(*all, l7.Field{Name: strings.Clone(name)})

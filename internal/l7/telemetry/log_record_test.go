@@ -178,7 +178,8 @@ func BenchmarkAccessLog(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		for lost := l.Dropped(); ; lost = l.Dropped() {
-			if l.Write(0, o); l.Dropped() == lost {
+			l.Write(0, o)
+			if l.Dropped() == lost {
 				break
 			}
 			runtime.Gosched()

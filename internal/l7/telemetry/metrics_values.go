@@ -69,7 +69,8 @@ func valueSamples(tallies []*Tally) (out []stats.Sample) {
 	for _, name := range slices.Sorted(maps.Keys(sums)) {
 		s := stats.Sample{Name: "lbd_filter_values", Labels: []string{"name", name}, Value: sums[name].sum}
 		for i, n := range sums[name].buckets {
-			if s.Count += n; i < len(valueBounds) {
+			s.Count += n
+			if i < len(valueBounds) {
 				s.Buckets = append(s.Buckets, stats.Bucket{Le: valueBounds[i], N: s.Count})
 			}
 		}

@@ -48,7 +48,8 @@ func (n Redactor) Text(memory *[]byte, text string) string {
 	out, copied := *memory, 0
 	for name := at; at < len(text); { // name is the start of the current name, or -1 inside a value
 		c, size := urlquery.FirstByte(text[at:])
-		switch at += size; {
+		at += size
+		switch {
 		case c == '?' || c == '&' || c == ';' || c == '#':
 			name = at
 		case c == '\n' && size == 1:

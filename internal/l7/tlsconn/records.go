@@ -140,7 +140,8 @@ func (c *Conn) deliver(p []byte) []byte {
 // decryptStored is decrypt for the stored input.
 func (c *Conn) decryptStored(data []byte) ([]byte, error) {
 	data, rest, err := c.decrypt(data, c.input[c.inputAt:])
-	if c.inputAt = uint32(len(c.input) - len(rest)); len(rest) == 0 {
+	c.inputAt = uint32(len(c.input) - len(rest))
+	if len(rest) == 0 {
 		c.dropInput()
 	}
 	return data, err
@@ -178,7 +179,8 @@ func (c *Conn) sealRecords(p []byte, mutable bool) {
 		out := c.raw.Reserve(n + (n/c.layer.NextSize()+1)*recordOverhead)
 		for rest := p[:n]; len(rest) > 0; {
 			size := min(len(rest), c.layer.NextSize())
-			if out = c.layer.AppendUpdate(out); mutable {
+			out = c.layer.AppendUpdate(out)
+			if mutable {
 				out = c.layer.SealMutable(out, rest[:size])
 			} else {
 				out = c.layer.Seal(out, rest[:size])
@@ -238,7 +240,8 @@ const (
 // useKeys must be called before each record. It starts the shrink timer, except on a connection that other threads may
 // take, because the timer would belong to this loop.
 func (c *Conn) useKeys() {
-	if c.keysUsed = true; !c.shrinker.Armed() && c.idleUser == nil {
+	c.keysUsed = true
+	if !c.shrinker.Armed() && c.idleUser == nil {
 		c.keysRebuilt = true
 		c.loop.SetPeriodic(&c.shrinker, shrinkEvery, c)
 	}

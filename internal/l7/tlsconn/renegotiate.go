@@ -36,7 +36,8 @@ func (r *recordScanner) scan(p []byte, stop bool) (n int, finished bool) {
 		}
 		taken := min(r.remaining, len(p)-n)
 		n += taken
-		if r.remaining -= taken; r.remaining > 0 {
+		r.remaining -= taken
+		if r.remaining > 0 {
 			return n, finished
 		}
 		r.headerBytes = 0

@@ -17,7 +17,8 @@ func TestRecordsAreScannedInPieces(t *testing.T) {
 		n := 0
 		for _, p := range slices.Collect(slices.Chunk(slices.Concat(before, handshake), piece)) {
 			taken, _ := r.scan(p, true)
-			if n += taken; taken < len(p) {
+			n += taken
+			if taken < len(p) {
 				break
 			}
 		}

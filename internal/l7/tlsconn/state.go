@@ -147,7 +147,8 @@ func (s *State) parseCertificates() error {
 		}
 		chain := make([]*x509.Certificate, len(list))
 		for i, der := range list {
-			if chain[i] = parsed[string(der)]; chain[i] != nil {
+			chain[i] = parsed[string(der)]
+			if chain[i] != nil {
 				continue
 			}
 			c, err := x509.ParseCertificate(der)

@@ -52,7 +52,8 @@ type end struct {
 
 func (e *end) Received(p []byte) {
 	e.calls++
-	if e.received = append(e.received, p...); e.pauses {
+	e.received = append(e.received, p...)
+	if e.pauses {
 		e.c.Pause()
 	}
 }
@@ -75,7 +76,8 @@ func (e *end) run(f func()) {
 
 func (e *end) await(what string, ready func() bool) {
 	for ok, deadline := false, time.Now().Add(patience); ; time.Sleep(time.Millisecond) {
-		if e.run(func() { ok = ready() }); ok {
+		e.run(func() { ok = ready() })
+		if ok {
 			return
 		}
 		if time.Now().After(deadline) {
@@ -136,7 +138,8 @@ func (e *end) move() {
 	raw := e.raw(fd)
 	raw.Write(unsent)
 	e.c = Attach(e.loop, raw, &s)
-	if e.c.SetUser(e); paused {
+	e.c.SetUser(e)
+	if paused {
 		e.c.Pause()
 	}
 }
@@ -168,7 +171,8 @@ func TestConnectionKeepsEveryByteThroughMoves(t *testing.T) {
 				written = append(written, p...)
 				write := rapid.SampledFrom([]func(*Conn, []byte){(*Conn).Write, (*Conn).WriteMutable, writeFromInput}).Draw(r, "way")
 				e.run(func() {
-					if write(e.c, p); moves {
+					write(e.c, p)
+					if moves {
 						e.move()
 					}
 				})
@@ -307,7 +311,8 @@ func FuzzState(f *testing.F) {
 		e.run(func() { e.c = Attach(l, e.socket(), &s); e.c.SetUser(e) })
 		defer e.close()
 		e.run(func() {
-			if e.c.Write([]byte("a")); e.c.CanDetach() && s.Records.In.Sequence|s.Records.Out.Sequence < 1<<62 {
+			e.c.Write([]byte("a"))
+			if e.c.CanDetach() && s.Records.In.Sequence|s.Records.Out.Sequence < 1<<62 {
 				e.move()
 			}
 			e.c.CloseWrite()

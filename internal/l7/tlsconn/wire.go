@@ -77,7 +77,8 @@ func (w *Wire) Read(p []byte) (int, error) {
 	}
 	if len(w.Input) > 0 {
 		n := copy(p, w.Input)
-		if w.Input = w.Input[n:]; len(w.Input) == 0 {
+		w.Input = w.Input[n:]
+		if len(w.Input) == 0 {
 			w.Input = nil
 		}
 		return n, nil

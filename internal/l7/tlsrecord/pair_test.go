@@ -93,7 +93,8 @@ func connect(t testing.TB, clientConfig, serverConfig *tls.Config, before func(*
 		client.input = append(client.input, p...)
 	}
 	for _, s := range []*side{client, server} {
-		if s.from, s.to = nil, nil; before != nil {
+		s.from, s.to = nil, nil
+		if before != nil {
 			before(&s.capture)
 		}
 		state := s.tls.ConnectionState()

@@ -49,7 +49,8 @@ func Readings(path string) ([]string, error) {
 			if next == all[i] || slices.Contains(all, next) {
 				continue
 			}
-			if size += len(next) + readingCost; size > maxReadings {
+			size += len(next) + readingCost
+			if size > maxReadings {
 				return nil, errManyReadings
 			}
 			all = append(all, next)

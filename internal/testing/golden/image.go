@@ -22,7 +22,8 @@ func Image(f *os.File) []byte {
 		}
 		page := make([]byte, pageSize)
 		Must(f.ReadAt(page, at))
-		if page = bytes.TrimRight(page, "\x00"); len(page) > 0 {
+		page = bytes.TrimRight(page, "\x00")
+		if len(page) > 0 {
 			pages[at] = page
 		}
 	}

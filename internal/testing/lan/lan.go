@@ -49,7 +49,8 @@ type LAN struct {
 func New(prefix, lbd, lbctl string) (l *LAN, err error) {
 	l = &LAN{Network: l4test.New(fmt.Sprint(prefix, "-", os.Getpid())), key: cluster.NewKey()}
 	l.hosts, l.nodes = map[string]*l4test.Namespace{}, map[string]*rig.Node{}
-	if l.Dir, err = os.MkdirTemp("", prefix+"-"); err != nil {
+	l.Dir, err = os.MkdirTemp("", prefix+"-")
+	if err != nil {
 		return l, err
 	}
 	err = errors.Join(os.Chmod(l.Dir, 0o755), rig.Install(l.Binary(), lbd), rig.Install(filepath.Join(l.Dir, "lbctl"), lbctl),
@@ -57,7 +58,8 @@ func New(prefix, lbd, lbctl string) (l *LAN, err error) {
 	if err != nil {
 		return l, err
 	}
-	if l.Bridge, err = l.Network.Namespace("lan"); err != nil {
+	l.Bridge, err = l.Network.Namespace("lan")
+	if err != nil {
 		return l, err
 	}
 	return l, Command(l.Bridge, "ip", "link add br0 up type bridge")

@@ -44,7 +44,8 @@ func (m *Machine) Boot() (err error) {
 	if err := m.SetLink("up"); err != nil {
 		return err
 	}
-	if m.booted, err = rig.StartDaemon(m.Host.Command("packaging/boot", m.disk, m.Name), m.Log); err != nil {
+	m.booted, err = rig.StartDaemon(m.Host.Command("packaging/boot", m.disk, m.Name), m.Log)
+	if err != nil {
 		return err
 	}
 	err = rig.Until(context.Background(), bootTime, func() error {

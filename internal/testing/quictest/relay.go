@@ -51,10 +51,12 @@ const (
 // NewRelay starts a relay to a server, which applies the rules to each datagram.
 func NewRelay(server string, rules ...Rule) (r *Relay, err error) {
 	r = &Relay{rules: rules, source: net.IPv4(127, 0, 0, 1), backs: map[netip.AddrPort]*net.UDPConn{}}
-	if r.server, err = netip.ParseAddrPort(server); err != nil {
+	r.server, err = netip.ParseAddrPort(server)
+	if err != nil {
 		return nil, err
 	}
-	if r.front, err = listenECN(r.source); err != nil {
+	r.front, err = listenECN(r.source)
+	if err != nil {
 		return nil, err
 	}
 	r.queues = map[bool]chan delivery{true: make(chan delivery, relayQueue), false: make(chan delivery, relayQueue)}

@@ -86,7 +86,8 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.daemon, err = StartDaemon(p.Command(dir, r.File), p.Log); err != nil {
+	r.daemon, err = StartDaemon(p.Command(dir, r.File), p.Log)
+	if err != nil {
 		os.RemoveAll(dir)
 		return nil, err
 	}

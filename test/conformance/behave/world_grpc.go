@@ -96,7 +96,8 @@ func callWeb(path, contentType, body string, more ...string) func(*world) string
 func shownWeb(contentType, status, body string) string {
 	if strings.HasPrefix(contentType, "application/grpc-web-text") {
 		var ok bool
-		if body, ok = decodedTexts(body); !ok {
+		body, ok = decodedTexts(body)
+		if !ok {
 			return "no base64"
 		}
 	}

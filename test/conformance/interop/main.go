@@ -79,10 +79,12 @@ func (c testCase) try(clientName string) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	t := &trial{ctx: ctx}
-	if t.client, err = clients[clientName](); err != nil {
+	t.client, err = clients[clientName]()
+	if err != nil {
 		return err
 	}
-	if t.dir, err = os.MkdirTemp("", "interop-"); err != nil {
+	t.dir, err = os.MkdirTemp("", "interop-")
+	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(t.dir)
@@ -103,7 +105,8 @@ func (c testCase) try(clientName string) (err error) {
 	if err := rig.Until(ctx, patience, func() error { return servesQUIC(lbd.Addr) }); err != nil {
 		return err
 	}
-	if t.relay, err = quictest.NewRelay(lbd.Addr, c.rules(t)...); err != nil {
+	t.relay, err = quictest.NewRelay(lbd.Addr, c.rules(t)...)
+	if err != nil {
 		return err
 	}
 	err = c.connect(t)

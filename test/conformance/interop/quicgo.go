@@ -123,7 +123,8 @@ func download(ctx context.Context, h *http3.ClientConn, v visit) error {
 		running.Go(func() {
 			r, _ := http.NewRequestWithContext(ctx, http3.MethodGet0RTT, "https://"+host+"/"+name, nil)
 			res, err := h.RoundTrip(r)
-			if errs[i] = err; err != nil {
+			errs[i] = err
+			if err != nil {
 				return
 			}
 			defer res.Body.Close()

@@ -115,7 +115,8 @@ func (e *epoch) open(record []byte, number uint64) ([]byte, bool) {
 	// The explicit nonce of GCM is free in TLS 1.2. It is unique if it is the sequence number, as in crypto/tls.
 	if explicit := len(e.iv) < len(nonce); explicit {
 		var found bool
-		if sealed, found = bytes.CutPrefix(sealed, sequence); !found {
+		sealed, found = bytes.CutPrefix(sealed, sequence)
+		if !found {
 			return nil, false
 		}
 	}

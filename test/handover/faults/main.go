@@ -103,7 +103,8 @@ func run(o options, all []trial, only string) error {
 	if err != nil {
 		return fmt.Errorf("-only: %w", err)
 	}
-	if all = slices.DeleteFunc(all, func(t trial) bool { return !selected.MatchString(t.String()) }); len(all) == 0 {
+	all = slices.DeleteFunc(all, func(t trial) bool { return !selected.MatchString(t.String()) })
+	if len(all) == 0 {
 		return fmt.Errorf("-only: no trial matches %q", only)
 	}
 	failed, records := 0, 0
@@ -113,7 +114,8 @@ func run(o options, all []trial, only string) error {
 			r, err = t.run(o)
 		}
 		verdict := "ok"
-		if records += r.records; err != nil {
+		records += r.records
+		if err != nil {
 			failed, verdict = failed+1, fmt.Sprintf("FAILED: %.2000v", err)
 		}
 		fmt.Printf("%-58v %6d records, %3d of %d lost  %s\n", t, r.records, r.lost, o.connections, verdict)
@@ -157,7 +159,8 @@ func (t trial) run(o options) (r result, err error) {
 	// After a fault, the old worker may keep the connections that were left.
 	poll.Until(3*time.Second, 10*time.Millisecond, func() bool { return hasEnded(old) })
 	lost := s.lost()
-	if r.lost = len(lost); r.lost > 0 && t.stall > 0 {
+	r.lost = len(lost)
+	if r.lost > 0 && t.stall > 0 {
 		err = errors.Join(err, fmt.Errorf("lost without a kill: %w", lost[0]))
 	}
 	records, wrong := s.finish()

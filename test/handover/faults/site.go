@@ -140,7 +140,8 @@ func (s *site) finish() (records int, first error) {
 	for _, c := range s.clients {
 		<-c.ended
 		n, err := c.check()
-		if records += n; err != nil && (first == nil || errors.Is(err, errReused)) {
+		records += n
+		if err != nil && (first == nil || errors.Is(err, errReused)) {
 			first = fmt.Errorf("%s: %w", c.name, err)
 		}
 	}

@@ -192,7 +192,8 @@ func trace(pid int, visit func(call) bool) error {
 	go func() {
 		runtime.LockOSThread() // the end of this thread detaches the process
 		err := seize(pid)
-		if attached <- err; err == nil {
+		attached <- err
+		if err == nil {
 			follow(visit)
 		}
 	}()
@@ -232,7 +233,8 @@ func follow(visit func(call) bool) {
 		case err != nil || !status.Stopped():
 			continue
 		case status.StopSignal() == unix.SIGTRAP|0x80:
-			if entered[thread] = readCall(thread, entered[thread]); !visit(entered[thread]) {
+			entered[thread] = readCall(thread, entered[thread])
+			if !visit(entered[thread]) {
 				return
 			}
 		case status>>16 == 0: // no event of ptrace, but a signal for the process

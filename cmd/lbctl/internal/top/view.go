@@ -76,7 +76,8 @@ func (m *model) headline() string {
 	}
 	text := fmt.Sprintf("%s  %s  %s  %s req/s  %s  %s", m.last.Node, m.last.State, m.last.Time.Local().Format("15:04:05"),
 		amount(all.requests), failures, words.Plural(all.connections, "connection"))
-	if text += words.Coverage(m.last.Summed, m.last.Unanswered); m.paused {
+	text += words.Coverage(m.last.Summed, m.last.Unanswered)
+	if m.paused {
 		text += "  PAUSED"
 	}
 	return text
