@@ -14,7 +14,7 @@ import (
 // travel over memberlist's TCP streams, so the cluster key encrypts and authenticates them.
 const (
 	callTimeout    = 10 * time.Second
-	callQueue      = maxMember // how many requests may wait for a handler
+	callQueue      = maxMembers // how many requests may wait for a handler
 	handlersAtOnce = 8
 	aliveEvery     = 250 * time.Millisecond
 )
@@ -59,7 +59,7 @@ func (c *Cluster) Call(ctx context.Context, peer, topic string, request []byte) 
 	sent := make(chan error, 1)
 	if to := c.peer(peer); to.alive() {
 		go func() {
-			sent <- c.gossip.deliver(letter{peer, to.gossip, callMessage{callHead{From: c.gossip.name, ID: id, Topic: topic}, request}.encode(kindCall)})
+			sent <- c.gossip.deliver(outboundMessage{peer, to.gossip, callMessage{callHead{From: c.gossip.name, ID: id, Topic: topic}, request}.encode(kindCall)})
 		}()
 	}
 	late := time.After(callTimeout)
@@ -126,7 +126,7 @@ func (c *Cluster) runCalls(ctx context.Context) {
 				case m := <-c.calls.requests:
 					if to := c.peer(m.From); to.gossip.IsValid() {
 						// After an error, the caller times out.
-						_ = c.gossip.deliver(letter{m.From, to.gossip, c.reply(m).encode(kindReply)})
+						_ = c.gossip.deliver(outboundMessage{m.From, to.gossip, c.reply(m).encode(kindReply)})
 					}
 				}
 			}

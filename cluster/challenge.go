@@ -31,13 +31,13 @@ func (c *Cluster) contest(name string, at netip.AddrPort) (free time.Duration) {
 }
 
 // dueChallenges returns a challenge for each contested name, and counts it.
-func (c *Cluster) dueChallenges() (letters []letter) {
+func (c *Cluster) dueChallenges() (letters []outboundMessage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name := range c.challenges {
 		if p := c.view.peers[name]; p.alive() {
 			c.challenges[name]++
-			letters = append(letters, letter{name, p.gossip, []byte{kindChallenge}})
+			letters = append(letters, outboundMessage{name, p.gossip, []byte{kindChallenge}})
 		} else {
 			delete(c.challenges, name)
 		}

@@ -55,7 +55,7 @@ type Options struct {
 	IdentityFile string
 	// Heartbeats returns, by peer address, whether that peer's kernel, event loops and supervisor are running. If it is
 	// nil, memberlist alone decides which peers are dead.
-	Heartbeats func() map[netip.Addr]steering.Pulse
+	Heartbeats func() map[netip.Addr]steering.Heartbeat
 	// Reaches lets tests simulate a partition: messages to an address for which it returns false are dropped. If it is
 	// nil, nothing is dropped.
 	Reaches func(netip.AddrPort) bool
@@ -108,7 +108,7 @@ type Cluster struct {
 	challenges   map[string]int               // number of unanswered challenges, by contested name
 	pinsChanged  bool                         // the identity file needs to be saved
 	records      map[string]map[string]record // by member, then by chunk
-	requests     map[[2]string]inquiry        // records that this node has requested and is waiting for
+	requests     map[[2]string]lastRequest    // records that this node has requested and is waiting for
 	departures   map[string]uint64            // sequence number of each member's last record before it left
 
 	count struct {
@@ -142,7 +142,7 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 		opened:     time.Now(),
 		reclaim:    t.reclaim,
 		records:    map[string]map[string]record{},
-		requests:   map[[2]string]inquiry{},
+		requests:   map[[2]string]lastRequest{},
 		departures: map[string]uint64{},
 		challenges: map[string]int{},
 
@@ -415,7 +415,7 @@ func (c *Cluster) peersLocked() []api.Peer {
 	for _, p := range v.peers {
 		peers = append(peers, api.Peer{
 			Member: p.Member, State: p.state, Ready: p.ready, Listed: listed(p.Name),
-			View: p.view, Since: p.since, Supervised: p.pulse.Supervised,
+			View: p.view, Since: p.since, Supervised: p.heartbeat.Supervised,
 		})
 	}
 	return peers

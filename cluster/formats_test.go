@@ -14,7 +14,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	golden.Check(t,
 		gossiptest.Format(keysTopic),
 		golden.JSON[saved]("run-epochs.json"),
-		golden.JSON[keptIdentity]("data-identity.json"),
+		golden.JSON[savedIdentity]("data-identity.json"),
 		golden.JSON[signedMetadata]("metadata.json"),
 		golden.JSON[[]departure]("departures.json"),
 		golden.JSON[callHead]("call.json"),

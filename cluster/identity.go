@@ -55,8 +55,8 @@ type pin struct {
 	verified [sha256.Size]byte
 }
 
-// keptIdentity is the content of the identity file.
-type keptIdentity struct {
+// savedIdentity is the content of the identity file.
+type savedIdentity struct {
 	Seed []byte         `json:"seed"`
 	Life uint64         `json:"life"` // number of starts, so that a record is newer than those of all earlier starts
 	Pins map[string]pin `json:"pins"`
@@ -68,7 +68,7 @@ const lifeBits = 24 // 40 bits remain for the starts
 // says why, and the returned identity has a new key.
 func newIdentity(file string) (*identity, error) {
 	id := &identity{file: file, pins: map[string]pin{}}
-	var kept keptIdentity
+	var kept savedIdentity
 	text, err := os.ReadFile(file)
 	switch {
 	case file == "" || errors.Is(err, fs.ErrNotExist):
@@ -83,7 +83,7 @@ func newIdentity(file string) (*identity, error) {
 	}
 	if err != nil {
 		err = fmt.Errorf("read %s: %w; peers accept the new identity some time after the old one has left", file, err)
-		kept = keptIdentity{}
+		kept = savedIdentity{}
 	}
 	if len(kept.Seed) == 0 {
 		_, private, _ := ed25519.GenerateKey(nil) // it never returns an error
@@ -120,7 +120,7 @@ func (id *identity) begin() error {
 
 // text returns the content of the file.
 func (id *identity) text() []byte {
-	return plainJSON(keptIdentity{id.key.Seed(), id.seq >> lifeBits, id.pins})
+	return plainJSON(savedIdentity{id.key.Seed(), id.seq >> lifeBits, id.pins})
 }
 
 // saveIdentity saves the key, the number of starts and the pins if they have changed. A lost write does no harm,
@@ -152,9 +152,9 @@ func (id *identity) next() uint64 {
 	return id.seq
 }
 
-// beyond raises the sequence above seq, because a peer has seen a higher number than this
+// raiseAbove raises the sequence above seq, because a peer has seen a higher number than this
 // node remembers.
-func (id *identity) beyond(seq uint64) {
+func (id *identity) raiseAbove(seq uint64) {
 	if seq > id.seq && seq < 1<<62 {
 		id.seq = (seq>>lifeBits + 1) << lifeBits
 	}
@@ -201,9 +201,9 @@ func signed(context string, body []byte) []byte {
 // errForged reports a record that another member signed.
 var errForged = errors.New("it is not signed by the key of that name")
 
-// vouch decides whether key may sign for name, and pins it if so. free is how long the name has been unused, and first
+// pinKey decides whether key may sign for name, and pins it if so. free is how long the name has been unused, and first
 // reports that the key is newly pinned. The caller holds the cluster's mu.
-func (c *Cluster) vouch(name string, key []byte, free time.Duration) (first bool, err error) {
+func (c *Cluster) pinKey(name string, key []byte, free time.Duration) (first bool, err error) {
 	id := c.identity
 	known, pinned := id.pins[name]
 	switch {
@@ -211,7 +211,7 @@ func (c *Cluster) vouch(name string, key []byte, free time.Duration) (first bool
 		return false, nil
 	case pinned && free < c.reclaim:
 		return false, errForged
-	case !pinned && len(id.pins) >= maxMember && !c.forgetName():
+	case !pinned && len(id.pins) >= maxMembers && !c.forgetName():
 		return false, errors.New("too many node names to remember")
 	}
 	id.pins[name] = pin{Key: bytes.Clone(key)}
@@ -249,12 +249,12 @@ func (c *Cluster) freeFor(name string) time.Duration {
 	return time.Since(since)
 }
 
-// unforged filters out epochs with which one member could redirect another member's flows. Those are new epochs that
+// withoutForged filters out epochs with which one member could redirect another member's flows. Those are new epochs that
 // list a live member at an address other than the one in its signed metadata.
 //
 // Any member may change another's weight, or add or remove it, because that member corrects its own entry with the next
 // epoch. For the same reason, this node does not check its own entry: it accepts the epoch and then replaces it.
-func (c *Cluster) unforged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
+func (c *Cluster) withoutForged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, e := range epochs {

@@ -22,7 +22,7 @@ func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 		count++
 	}
 	for _, p := range v.peers {
-		if p.state.Serves() || p.isIsolated() && !p.pulse.Silent {
+		if p.state.Serves() || p.isIsolated() && !p.heartbeat.Silent {
 			all++
 		}
 		if p.state.Serves() && includes(p) {
@@ -42,9 +42,9 @@ func (v *view) updateExcluded() {
 	}
 	tried := map[uint16]bool{steering.View(v.epochs): true}
 	for _, p := range v.peers {
-		if theirs := p.pulse.View; !v.excluded && !tried[theirs] {
+		if theirs := p.heartbeat.View; !v.excluded && !tried[theirs] {
 			tried[theirs] = true
-			v.excluded = v.isMajority(func(q peer) bool { return q.isIsolated() && q.pulse.View == theirs }, false)
+			v.excluded = v.isMajority(func(q peer) bool { return q.isIsolated() && q.heartbeat.View == theirs }, false)
 		}
 	}
 }

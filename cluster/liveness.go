@@ -30,11 +30,11 @@ const (
 // evidence is what this node knows about whether a peer is alive. If neither watched nor probed is set, memberlist
 // decides alone.
 type evidence struct {
-	reported api.PeerState  // the peer's state according to memberlist
-	watched  bool           // the peer has answered a heartbeat at some time
-	probed   bool           // this node has sent it heartbeats while it was a member
-	beating  bool           // the heartbeats of the last round succeeded
-	pulse    steering.Pulse // what the heartbeats of the last round showed
+	reported  api.PeerState      // the peer's state according to memberlist
+	watched   bool               // the peer has answered a heartbeat at some time
+	probed    bool               // this node has sent it heartbeats while it was a member
+	beating   bool               // the heartbeats of the last round succeeded
+	heartbeat steering.Heartbeat // what the heartbeats of the last round showed
 	// excused is set if the peer's supervisor has been heard from since the heartbeats failed. That supervisor can
 	// withdraw its node by itself.
 	excused    bool
@@ -49,10 +49,10 @@ type evidence struct {
 // Two cases need the longer wait of stalledAfter. If memberlist had given the peer up before its event loops stopped,
 // its agreement proves nothing. And a peer that has never replied may simply not have learnt of this node yet.
 func (e evidence) lost() bool {
-	if (!e.watched || e.unattended && !e.pulse.Silent) && e.doubts < stalledAfter {
+	if (!e.watched || e.unattended && !e.heartbeat.Silent) && e.doubts < stalledAfter {
 		return false
 	}
-	return e.doubts >= deadAfter && (e.pulse.Silent || e.reported != api.PeerAlive)
+	return e.doubts >= deadAfter && (e.heartbeat.Silent || e.reported != api.PeerAlive)
 }
 
 func (e evidence) verdict() api.PeerState {
@@ -69,17 +69,17 @@ func (e evidence) verdict() api.PeerState {
 
 // afterRound returns the evidence after one more round of heartbeats. If inMajority is set, this node may remove an
 // isolated peer.
-func (e evidence) afterRound(p steering.Pulse, inMajority bool) evidence {
+func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 	gossips := e.reported == api.PeerAlive
 	if p.Supervised && !gossips {
 		e.isolated = min(e.isolated+1, isolatedAfter)
 	} else if !e.isIsolated() {
 		e.isolated = 0
 	}
-	if p.Silent && !e.pulse.Silent { // a host that has stalled may crash next
+	if p.Silent && !e.heartbeat.Silent { // a host that has stalled may crash next
 		e.excused = false
 	}
-	e.pulse, e.beating = p, p.Serving && !(e.isIsolated() && inMajority)
+	e.heartbeat, e.beating = p, p.Serving && !(e.isIsolated() && inMajority)
 	if e.beating {
 		e.watched, e.excused, e.unattended, e.doubts = true, false, !gossips, 0
 	} else if e.watched && !(e.excused && gossips) || e.probed && !gossips {
@@ -139,7 +139,7 @@ func (c *Cluster) runLiveness(ctx context.Context) {
 }
 
 // judge applies one round of heartbeats, and returns the doubts to send.
-func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
+func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Heartbeat) []outboundMessage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Heartbeats identify an address, not a node. If a host returns under a new name, its heartbeats must not keep the
@@ -153,11 +153,11 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
 	inMajority := c.view.isMajority(peer.alive, true)
 	for _, p := range c.view.peers {
 		pulse, probed := heartbeats[p.Address.Unmap()]
-		if !probed && time.Since(c.opened) < patience {
+		if !probed && time.Since(c.opened) < appearWithin {
 			continue // a new supervisor sends heartbeats only when it has written its rows
 		}
 		if p.reported != api.PeerAlive && taken[p.Address] {
-			pulse = steering.Pulse{}
+			pulse = steering.Heartbeat{}
 		}
 		_, isListed := find(c.view.current().Members, p.Name)
 		p.probed = p.probed || probed && (isListed || p.reported == api.PeerAlive)
@@ -169,11 +169,11 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Pulse) []letter {
 }
 
 // doubts returns the messages to send in one round. Go's random map order selects different witnesses each time.
-func (v *view) doubts() (letters []letter) {
+func (v *view) doubts() (letters []outboundMessage) {
 	var names []string
 	var asked []peer
 	ask := func(p peer, about ...string) {
-		letters = append(letters, letter{p.Name, p.gossip, encode(kindDoubt, doubt{v.self.Name, about})})
+		letters = append(letters, outboundMessage{p.Name, p.gossip, encode(kindDoubt, doubt{v.self.Name, about})})
 	}
 	for _, p := range v.peers {
 		if p.doubted() {
@@ -203,7 +203,7 @@ func (c *Cluster) receiveDoubt(kind byte, body []byte) error {
 	if kind == kindObjection {
 		c.acceptObjection(d)
 	} else if to, living := c.peer(d.From), c.objectTo(d); len(living.Names) > 0 && to.gossip.IsValid() {
-		c.gossip.sendDatagram(letter{to.Name, to.gossip, encode(kindObjection, living)})
+		c.gossip.sendDatagram(outboundMessage{to.Name, to.gossip, encode(kindObjection, living)})
 	}
 	return nil
 }

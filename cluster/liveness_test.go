@@ -62,10 +62,10 @@ func (all *hosts) round() {
 		if !h.supervised {
 			continue
 		}
-		heartbeats := map[netip.Addr]steering.Pulse{}
+		heartbeats := map[netip.Addr]steering.Heartbeat{}
 		for other, o := range all.byName {
 			replies := o.serves && all.linked(name, other)
-			heartbeats[self(other).Address] = steering.Pulse{Silent: !replies, Serving: replies && !o.lags, Supervised: replies && o.supervised, View: o.removed()}
+			heartbeats[self(other).Address] = steering.Heartbeat{Silent: !replies, Serving: replies && !o.lags, Supervised: replies && o.supervised, View: o.removed()}
 		}
 		for _, l := range h.judge(heartbeats) {
 			var d doubt
@@ -206,7 +206,7 @@ func TestFilteredNodesLeaveTheServiceOnlyIfAMajorityRemains(t *testing.T) {
 func TestAHostWhoseKernelRepliesIsDeadOnlyWhenMemberlistAgrees(t *testing.T) {
 	e := evidence{reported: api.PeerAlive, watched: true}
 	for range 2 * deadAfter {
-		e = e.afterRound(steering.Pulse{}, true)
+		e = e.afterRound(steering.Heartbeat{}, true)
 	}
 	if before, after := e.verdict(), e.afterReport(api.PeerDead).verdict(); before != api.PeerAlive || after != api.PeerDead {
 		t.Errorf("the host is %s before the report, and %s after it", before, after)
@@ -214,9 +214,9 @@ func TestAHostWhoseKernelRepliesIsDeadOnlyWhenMemberlistAgrees(t *testing.T) {
 }
 
 func TestAnObjectionDuringAStallDoesNotExcuseALaterCrash(t *testing.T) {
-	e := evidence{reported: api.PeerAlive, watched: true}.afterRound(steering.Pulse{}, true).afterObjection(true)
+	e := evidence{reported: api.PeerAlive, watched: true}.afterRound(steering.Heartbeat{}, true).afterObjection(true)
 	for range deadAfter {
-		e = e.afterRound(steering.Pulse{Silent: true}, true)
+		e = e.afterRound(steering.Heartbeat{Silent: true}, true)
 	}
 	if e.verdict() != api.PeerDead {
 		t.Errorf("the evidence is %+v", e)
@@ -279,7 +279,7 @@ func TestARenamedHostDoesNotKeepItsOldNameAlive(t *testing.T) {
 	a.hear("b", api.PeerDead)
 	a.setPeerLocked(peer{Member: renamed, evidence: evidence{reported: api.PeerAlive}})
 	for range deadAfter {
-		a.judge(map[netip.Addr]steering.Pulse{renamed.Address: {Serving: true}})
+		a.judge(map[netip.Addr]steering.Heartbeat{renamed.Address: {Serving: true}})
 	}
 	if got := a.peer("b").state; got != api.PeerDead {
 		t.Errorf("the old name is %s", got)
@@ -315,8 +315,8 @@ func TestAMemberStaysUntilItsHeartbeatsEnd(t *testing.T) {
 	n.pace = brisk
 	var off atomic.Bool
 	a := n.start("a", func(o *Options) {
-		o.Heartbeats = func() map[netip.Addr]steering.Pulse {
-			return map[netip.Addr]steering.Pulse{self("b").Address: {Serving: !off.Load()}}
+		o.Heartbeats = func() map[netip.Addr]steering.Heartbeat {
+			return map[netip.Addr]steering.Heartbeat{self("b").Address: {Serving: !off.Load()}}
 		}
 	})
 	n.start("b")

@@ -49,11 +49,11 @@ type gossiper struct {
 	address netip.AddrPort
 	opened  time.Time
 
-	started chan struct{} // closed when list is set
-	dirty   chan struct{} // the metadata of this node has changed
-	telling sync.Mutex
-	send    chan letter
-	nodes   atomic.Int32 // live nodes, for the number of retransmissions
+	started    chan struct{} // closed when list is set
+	dirty      chan struct{} // the metadata of this node has changed
+	metadataMu sync.Mutex
+	send       chan outboundMessage
+	nodes      atomic.Int32 // live nodes, for the number of retransmissions
 
 	sendTimeout  time.Duration // bound for sending changed metadata
 	compareEvery time.Duration
@@ -65,11 +65,11 @@ func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 	o := c.options
 	g := &gossiper{
 		cluster: c, name: o.Self.Name, opened: time.Now(), started: make(chan struct{}),
-		dirty: make(chan struct{}, 1), send: make(chan letter, sendQueue), sendTimeout: max(10*t.gossip, time.Second), compareEvery: 10 * t.gossip,
+		dirty: make(chan struct{}, 1), send: make(chan outboundMessage, sendQueue), sendTimeout: max(10*t.gossip, time.Second), compareEvery: 10 * t.gossip,
 	}
 	g.nodes.Store(1)
 	g.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: 4, NumNodes: func() int { return int(g.nodes.Load()) }}
-	logger := log.New(&refusals{cluster: c}, "", 0)
+	logger := log.New(&rejectionLog{cluster: c}, "", 0)
 	transport, port, err := o.open()
 	if err != nil {
 		return err
@@ -165,10 +165,10 @@ func (g *gossiper) leave(ctx context.Context) error {
 	last := encode(kindGoodBye, goodBye{g.name, g.NodeMeta(memberlist.MetaMaxSize)})
 	g.cluster.mu.Lock()
 	body := encode(kindEpochs, g.cluster.view.epochs)
-	var letters []letter
+	var letters []outboundMessage
 	for _, p := range g.cluster.view.peers {
 		if p.alive() {
-			letters = append(letters, letter{p.Name, p.gossip, last}, letter{p.Name, p.gossip, body})
+			letters = append(letters, outboundMessage{p.Name, p.gossip, last}, outboundMessage{p.Name, p.gossip, body})
 		}
 	}
 	g.cluster.mu.Unlock()
@@ -182,7 +182,7 @@ func (g *gossiper) leave(ctx context.Context) error {
 	}
 }
 
-func (g *gossiper) sayGoodBye(ctx context.Context, letters []letter) error {
+func (g *gossiper) sayGoodBye(ctx context.Context, letters []outboundMessage) error {
 	for _, l := range letters {
 		if ctx.Err() == nil {
 			_ = g.deliver(l) // it logs the error

@@ -62,7 +62,7 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	case name == c.view.self.Name:
 		if signed && bytes.Equal(a.Key, id.public()) && a.Seq > id.seq {
 			// This node sent a higher number before it restarted, so its new metadata must exceed that.
-			id.beyond(a.Seq)
+			id.raiseAbove(a.Seq)
 			c.pinsChanged = true
 			signal(c.gossip.dirty)
 		}
@@ -78,7 +78,7 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	if before != nil && !bytes.Equal(before, a.Key) {
 		free = c.contest(name, at)
 	}
-	first, err := c.vouch(name, a.Key, free)
+	first, err := c.pinKey(name, a.Key, free)
 	if err != nil {
 		return err
 	}

@@ -7,11 +7,11 @@ import (
 	"sync/atomic"
 )
 
-// refusals receives memberlist's log. memberlist has no callback for rejected packets, so this type recognises and
+// rejectionLog receives memberlist's log. memberlist has no callback for rejected packets, so this type recognises and
 // counts its log lines. cluster_test.go fails if their text changes.
-type refusals struct{ cluster *Cluster }
+type rejectionLog struct{ cluster *Cluster }
 
-func (r *refusals) Write(line []byte) (int, error) {
+func (r *rejectionLog) Write(line []byte) (int, error) {
 	count := &r.cluster.count
 	has := func(s string) bool { return bytes.Contains(line, []byte(s)) }
 	switch {
@@ -32,7 +32,7 @@ func (r *refusals) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (r *refusals) refuse(counter *atomic.Uint64, what string, line []byte) {
+func (r *rejectionLog) refuse(counter *atomic.Uint64, what string, line []byte) {
 	_, detail, found := strings.Cut(string(bytes.TrimSpace(line)), "memberlist: ")
 	if !found {
 		detail = string(line)

@@ -13,7 +13,7 @@ func TestUnusedNamesMakeRoomForNewOnes(t *testing.T) {
 	n := newNetwork(t)
 	a := n.start("a")
 	a.mu.Lock()
-	for i := range maxMember {
+	for i := range maxMembers {
 		name := fmt.Sprintf("host-%d", i)
 		a.identity.pins[name] = pin{Key: make([]byte, 32)}
 		a.records[name] = map[string]record{"part": {Member: name, Name: "part", Seq: 1, Body: []byte("x")}}
@@ -24,7 +24,7 @@ func TestUnusedNamesMakeRoomForNewOnes(t *testing.T) {
 	n.eventually("b", func(c *Cluster) bool { return peerState(c, "b") == api.PeerAlive }, "a")
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.identity.pins) > maxMember || len(a.records) > maxMember+2 {
+	if len(a.identity.pins) > maxMembers || len(a.records) > maxMembers+2 {
 		t.Errorf("%d names and what %d said", len(a.identity.pins), len(a.records))
 	}
 	if _, there := a.identity.pins["host-7"]; !there {

@@ -111,7 +111,7 @@ func (g *gossiper) receiveDigest(body []byte) error {
 		return fmt.Errorf("read a digest: %w", err)
 	}
 	if n, to, differs := g.cluster.compare(s); differs {
-		g.post(letter{to.Name, to.gossip, encode(kindRecordIDs, n)})
+		g.post(outboundMessage{to.Name, to.gossip, encode(kindRecordIDs, n)})
 	}
 	return nil
 }
@@ -128,7 +128,7 @@ func (g *gossiper) receiveRecordIDs(body []byte) error {
 // requestRecords requests the records that this node lacks from their holder.
 func (g *gossiper) requestRecords(offered []recordID, holder string) {
 	if w, from, ok := g.cluster.missingRecords(offered, holder); ok {
-		g.post(letter{from.Name, from.gossip, encode(kindRecordRequest, w)})
+		g.post(outboundMessage{from.Name, from.gossip, encode(kindRecordRequest, w)})
 	}
 }
 
@@ -138,7 +138,7 @@ func (g *gossiper) receiveRecordRequest(body []byte) error {
 		return fmt.Errorf("read a request: %w", err)
 	}
 	if texts, to, ok := g.cluster.recordsFor(w); ok {
-		g.post(letter{to.Name, to.gossip, append([]byte{kindRecords}, bytes.Join(texts, []byte{'\n'})...)})
+		g.post(outboundMessage{to.Name, to.gossip, append([]byte{kindRecords}, bytes.Join(texts, []byte{'\n'})...)})
 	}
 	return nil
 }
@@ -151,7 +151,7 @@ func (g *gossiper) receiveAnnouncement(body []byte) error {
 	}
 	q, holder, lacking := g.cluster.epochRequest(a)
 	if lacking {
-		g.post(letter{holder.Name, holder.gossip, encode(kindEpochRequest, q)})
+		g.post(outboundMessage{holder.Name, holder.gossip, encode(kindEpochRequest, q)})
 	}
 	return nil
 }
@@ -162,7 +162,7 @@ func (g *gossiper) receiveEpochRequest(body []byte) error {
 		return err
 	}
 	if epochs, from, known := g.cluster.epochsFor(q); known && len(epochs) > 0 {
-		g.post(letter{from.Name, from.gossip, encode(kindEpochs, epochs)})
+		g.post(outboundMessage{from.Name, from.gossip, encode(kindEpochs, epochs)})
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func (g *gossiper) receiveEpochs(body []byte) error {
 	if err != nil {
 		return err
 	}
-	epochs, err = g.cluster.unforged(epochs)
+	epochs, err = g.cluster.withoutForged(epochs)
 	g.cluster.learn(epochs)
 	return err
 }
@@ -182,7 +182,7 @@ func (g *gossiper) receiveList(body []byte) error {
 	if err != nil {
 		return err
 	}
-	l.Epochs, err = g.cluster.unforged(l.Epochs)
+	l.Epochs, err = g.cluster.withoutForged(l.Epochs)
 	g.cluster.adopt(l)
 	g.cluster.learn(l.Epochs)
 	g.cluster.learnDepartures(l.Left)

@@ -254,7 +254,7 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 // republishAll signs all of this node's records again with higher sequence numbers. It is called when a peer holds one
 // of them with a higher number than this node remembers issuing.
 func (c *Cluster) republishAll(theirs record) {
-	c.identity.beyond(theirs.Seq)
+	c.identity.raiseAbove(theirs.Seq)
 	c.pinsChanged = true
 	signal(c.wake)
 	signal(c.gossip.dirty) // peers learn the new incarnation from the metadata
@@ -303,10 +303,10 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 		case len(w.Want) == maxRequested:
 			continue // the next push/pull lists them again
 		}
-		c.requests[key] = inquiry{n.Seq, now}
+		c.requests[key] = lastRequest{n.Seq, now}
 		w.Want = append(w.Want, recordID{Member: n.Member, Name: n.Name, Seq: n.Seq})
 	}
-	if len(c.requests) > maxMember*4 {
+	if len(c.requests) > maxMembers*4 {
 		clear(c.requests)
 	}
 	w.From, w.At = c.view.self.Name, c.gossip.address
@@ -314,8 +314,8 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 	return w, from, ok && len(w.Want) > 0
 }
 
-// inquiry records the last request for a record, so that it is not repeated too soon.
-type inquiry struct {
+// lastRequest records the last request for a record, so that it is not repeated too soon.
+type lastRequest struct {
 	seq uint64
 	at  time.Time
 }

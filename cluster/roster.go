@@ -93,7 +93,7 @@ func (c *Cluster) Dismiss(name string) {
 	gone := []departure{{name, p.Key, p.Life}}
 	for _, to := range c.view.peers {
 		if to.alive() {
-			c.gossip.post(letter{to.Name, to.gossip, encode(kindDepartures, gone)})
+			c.gossip.post(outboundMessage{to.Name, to.gossip, encode(kindDepartures, gone)})
 		}
 	}
 	c.mu.Unlock()

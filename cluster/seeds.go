@@ -15,7 +15,7 @@ import (
 
 const (
 	dialsAtOnce   = 8
-	slowest       = 2 * time.Second       // longest pause between dials of a target; bounds the time to heal a partition
+	maxDialDelay  = 2 * time.Second       // longest pause between dials of a target; bounds the time to heal a partition
 	spreadPerNode = 75 * time.Millisecond // see seeds.spread
 	maxSpread     = 5 * time.Second
 	maxTargets    = 256
@@ -75,7 +75,7 @@ func (s *seeds) dialDue(ctx context.Context, first bool) {
 		if t.due.After(now) {
 			continue
 		}
-		t.delay = max(min(max(2*t.delay, s.base), slowest), s.spread)
+		t.delay = max(min(max(2*t.delay, s.base), maxDialDelay), s.spread)
 		t.due = now.Add(t.delay*4/5 + rand.N(t.delay*2/5))
 		slots <- struct{}{}
 		dials.Go(func() {

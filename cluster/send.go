@@ -18,8 +18,8 @@ const (
 	pushPeers      = 16   // peers that receive a new epoch at once; the others request it after the announcement
 )
 
-// letter is a message to one peer. It travels by TCP, except with sendDatagram.
-type letter struct {
+// outboundMessage is a message to one peer. It travels by TCP, except with sendDatagram.
+type outboundMessage struct {
 	to   string // name of the peer
 	at   netip.AddrPort
 	body []byte
@@ -30,7 +30,7 @@ func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 	body, n := encode(kindEpochs, []steering.Epoch{e}), 0
 	for _, p := range peers {
 		if p.alive() && n < pushPeers {
-			g.post(letter{p.Name, p.gossip, body})
+			g.post(outboundMessage{p.Name, p.gossip, body})
 			n++
 		}
 	}
@@ -42,7 +42,7 @@ func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 // member.
 func (g *gossiper) welcomeBack(p peer, current steering.Epoch) {
 	if _, listed := find(current.Members, p.Name); current.Counter > 0 && !(listed && g.isLarge()) {
-		g.post(letter{p.Name, p.gossip, encode(kindAnnounce, announce(current, g.name))})
+		g.post(outboundMessage{p.Name, p.gossip, encode(kindAnnounce, announce(current, g.name))})
 	}
 }
 
@@ -85,7 +85,7 @@ func (r uniqueBroadcast) Message() []byte                     { return r }
 func (uniqueBroadcast) Finished()                             {}
 func (uniqueBroadcast) UniqueBroadcast()                      {}
 
-func (g *gossiper) post(l letter) {
+func (g *gossiper) post(l outboundMessage) {
 	select {
 	case g.send <- l:
 	default:
@@ -112,7 +112,7 @@ func (g *gossiper) runSend(ctx context.Context) {
 	senders.Wait()
 }
 
-func (g *gossiper) deliver(l letter) error {
+func (g *gossiper) deliver(l outboundMessage) error {
 	to := &memberlist.Node{Name: l.to, Addr: l.at.Addr().AsSlice(), Port: l.at.Port()}
 	err := g.list.SendReliable(to, l.body)
 	if err != nil {
@@ -139,8 +139,8 @@ func (g *gossiper) runMetadata(ctx context.Context) {
 // lock prevents concurrent calls: a second one would replace the queued message of the first,
 // which would return before anything was sent.
 func (g *gossiper) sendMetadata() error {
-	g.telling.Lock()
-	defer g.telling.Unlock()
+	g.metadataMu.Lock()
+	defer g.metadataMu.Unlock()
 	return g.list.UpdateNode(g.sendTimeout)
 }
 
@@ -158,13 +158,13 @@ func (g *gossiper) runCompare(ctx context.Context) {
 			g.post(l)
 		}
 		if s, p, ok := g.cluster.digestNow(); ok {
-			g.sendDatagram(letter{p.Name, p.gossip, encode(kindDigest, s)})
+			g.sendDatagram(outboundMessage{p.Name, p.gossip, encode(kindDigest, s)})
 		}
 	}
 }
 
 // sendDatagram sends a small message by UDP, without waiting for the peer.
-func (g *gossiper) sendDatagram(l letter) {
+func (g *gossiper) sendDatagram(l outboundMessage) {
 	select {
 	case <-g.started:
 	default:

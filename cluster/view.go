@@ -17,15 +17,15 @@ import (
 // Parameters of the rules for creating epochs. The rules use only differences between readings of one monotonic clock,
 // so wall clocks have no effect.
 const (
-	retained    = 32                     // epochs kept
-	removalStep = 300 * time.Millisecond // the k-th live member waits k times as long before it removes a dead one
-	patience    = 10 * time.Second       // how long a member listed in a new epoch has to appear
-	joinWait    = 90 * time.Second       // how long a join waits for an unresponsive member; systemd's watchdog restarts a supervisor after 60 s
-	burst       = 8                      // epochs that a node may create in a row
-	refill      = time.Second            // interval between epochs once the burst is used up
-	maxMember   = 4096                   // members of an epoch
-	maxName     = 128                    // bytes of a member's name
-	maxWeight   = 1 << 16                // largest weight of a member
+	maxEpochs    = 32                     // epochs kept
+	removalStep  = 300 * time.Millisecond // the k-th live member waits k times as long before it removes a dead one
+	appearWithin = 10 * time.Second       // how long a member listed in a new epoch has to appear
+	joinWait     = 90 * time.Second       // how long a join waits for an unresponsive member; systemd's watchdog restarts a supervisor after 60 s
+	burst        = 8                      // epochs that a node may create in a row
+	refill       = time.Second            // interval between epochs once the burst is used up
+	maxMembers   = 4096                   // members of an epoch
+	maxName      = 128                    // bytes of a member's name
+	maxWeight    = 1 << 16                // largest weight of a member
 )
 
 // view is what this node knows about the cluster, together with the rules by which it creates epochs and merges other
@@ -75,7 +75,7 @@ func (p peer) alive() bool { return p.state == api.PeerAlive }
 // isPaused reports whether the peer is serving while its supervisor is not running. Such a peer cannot rejoin by itself
 // if it is wrongly removed.
 func (p peer) isPaused() bool {
-	return p.state == api.PeerUnresponsive && p.beating && !p.pulse.Supervised
+	return p.state == api.PeerUnresponsive && p.beating && !p.heartbeat.Supervised
 }
 
 // unmet reports whether the peer is known only from the state file, and this process has learnt nothing about it yet.
@@ -110,7 +110,7 @@ func (v *view) merge(epochs []steering.Epoch) (learnt []steering.Epoch) {
 			v.epochs[i] = e
 		default:
 			all := slices.Insert(slices.Clone(v.epochs), i, e)
-			if len(all) > retained {
+			if len(all) > maxEpochs {
 				drop := leastNeeded(all)
 				if drop == i {
 					continue
@@ -270,14 +270,14 @@ func (v *view) rank(members []steering.Member) (rank int) {
 	return rank
 }
 
-// updatePeer stores another node. It keeps at most maxMember peers.
+// updatePeer stores another node. It keeps at most maxMembers peers.
 func (v *view) updatePeer(p peer) {
 	old, known := v.peers[p.Name]
 	if known && old.state == p.state {
 		p.since = old.since
 	}
 	v.peers[p.Name] = p
-	if len(v.peers) > maxMember {
+	if len(v.peers) > maxMembers {
 		v.forgetOldest()
 	}
 }
@@ -315,7 +315,7 @@ func (v *view) noteAbsent(now time.Time) {
 				absent[m.Name] = now.Add(refuteWithin)
 			}
 		default:
-			absent[m.Name] = now.Add(patience)
+			absent[m.Name] = now.Add(appearWithin)
 		}
 	}
 	v.absent, v.noted = absent, current
@@ -344,7 +344,7 @@ func valid(e steering.Epoch) error {
 		return fmt.Errorf("counter %d out of range", e.Counter)
 	case e.Origin == "" || len(e.Origin) > maxName:
 		return errors.New("no valid origin")
-	case len(e.Members) > maxMember:
+	case len(e.Members) > maxMembers:
 		return fmt.Errorf("%d members", len(e.Members))
 	}
 	last := ""

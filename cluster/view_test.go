@@ -274,7 +274,7 @@ func (w *world) step(t *rapid.T, name *rapid.Generator[string]) {
 }
 
 func checkList(t *rapid.T, epochs []steering.Epoch) {
-	if len(epochs) > retained {
+	if len(epochs) > maxEpochs {
 		t.Fatalf("%d epochs retained", len(epochs))
 	}
 	for i, e := range epochs {
@@ -353,12 +353,12 @@ func TestMergeDoesNotDependOnOrder(t *testing.T) {
 func TestAFlappingMemberDisplacesNoOtherEpoch(t *testing.T) {
 	members := []steering.Member{{Name: "a"}, {Name: "b"}, {Name: "c"}}
 	all := []steering.Epoch{{Counter: 1, Members: members[:1]}}
-	for i := range 2 * retained {
+	for i := range 2 * maxEpochs {
 		all = append(all, steering.Epoch{Counter: uint64(2 + i), Members: members[:2+i%2]})
 	}
 	v, reversed := newView(members[0]), newView(members[1])
 	v.merge(all)
-	if oldest := v.epochs[len(v.epochs)-1]; len(v.epochs) != retained || oldest.Counter != 1 {
+	if oldest := v.epochs[len(v.epochs)-1]; len(v.epochs) != maxEpochs || oldest.Counter != 1 {
 		t.Errorf("the oldest of %d epochs is %d, want 1", len(v.epochs), oldest.Counter)
 	}
 	if learnt := v.merge(all); learnt != nil {

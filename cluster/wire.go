@@ -113,7 +113,7 @@ func decodeList(body []byte) (l list, err error) {
 	if len(l.Seed) != 16 {
 		return l, fmt.Errorf("read list: a seed of %d bytes", len(l.Seed))
 	}
-	if len(l.Records) > maxMember*maxRecords || len(l.From) > maxName {
+	if len(l.Records) > maxMembers*maxRecords || len(l.From) > maxName {
 		return l, fmt.Errorf("read list: %d records: %w", len(l.Records), errOversized)
 	}
 	return l, validAll(l.Epochs)
@@ -129,8 +129,8 @@ func decodeEpochs(body []byte) ([]steering.Epoch, error) {
 }
 
 func validAll(epochs []steering.Epoch) error {
-	if len(epochs) > retained {
-		return fmt.Errorf("read epochs: got %d, the limit is %d", len(epochs), retained)
+	if len(epochs) > maxEpochs {
+		return fmt.Errorf("read epochs: got %d, the limit is %d", len(epochs), maxEpochs)
 	}
 	for _, e := range epochs {
 		if err := valid(e); err != nil {
@@ -144,7 +144,7 @@ func decodeEpochRequest(body []byte) (q epochRequest, err error) {
 	if err := json.Unmarshal(body, &q); err != nil {
 		return q, fmt.Errorf("read epoch request: %w", err)
 	}
-	if len(q.Have) > retained {
+	if len(q.Have) > maxEpochs {
 		return q, errors.New("read epoch request: more epochs than a node keeps")
 	}
 	return q, nil

@@ -78,8 +78,8 @@ const documentAdvice = "This version rejects the shared configuration in data_di
 const fileAdvice = "The shared configuration in data_dir names a file that is missing or invalid. Restore that file, and start lbd again. " +
 	"The newest file in data_dir/generations has that configuration."
 
-// describeDocument returns the message for errors in the saved shared configuration.
-func describeDocument(es config.Errors) string {
+// describeSharedConfigErrors returns the message for errors in the saved shared configuration.
+func describeSharedConfigErrors(es config.Errors) string {
 	text, advice := "lbd: "+strings.ReplaceAll(es.Public(), "; ", "\n")+"\n", fileAdvice
 	for _, e := range es {
 		switch e.Code {
@@ -102,8 +102,8 @@ func describeError(err error, command string) (string, int) {
 	switch {
 	case errors.As(err, &es) && compiled != nil:
 		return located(es).Error(), exitConfig
-	case errors.As(err, &es) && node.InDocument(es):
-		return describeDocument(es), exitConfig
+	case errors.As(err, &es) && node.InSharedConfig(es):
+		return describeSharedConfigErrors(es), exitConfig
 	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
 		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
 	case errors.As(err, &es):

@@ -299,13 +299,13 @@ func (w *world) differs() string {
 	for _, p := range w.nodes {
 		s := p.node.Snapshot()
 		switch {
-		case s.Document.IsZero() || s.Document != first.Document:
-			return fmt.Sprintf("%s runs document %s, %s runs %s", p.name, s.Document, w.nodes[0].name, first.Document)
+		case s.SharedGeneration.IsZero() || s.SharedGeneration != first.SharedGeneration:
+			return fmt.Sprintf("%s runs document %s, %s runs %s", p.name, s.SharedGeneration, w.nodes[0].name, first.SharedGeneration)
 		case s.Drift != nil:
 			return fmt.Sprintf("%s drifts: %+v", p.name, s.Drift)
 		}
 		if a, b := w.text(p), w.text(w.nodes[0]); a != b {
-			return fmt.Sprintf("%s has another text of %s", p.name, s.Document)
+			return fmt.Sprintf("%s has another text of %s", p.name, s.SharedGeneration)
 		}
 		for _, b := range w.backends {
 			id := lb.BackendID{Pool: "app", Address: b.Listener.Addr().String()}
@@ -315,12 +315,12 @@ func (w *world) differs() string {
 		}
 		statuses := p.node.ConfigStatuses(w.t.Context(), s)
 		for _, other := range w.nodes {
-			if theirs := statuses[other.name]; theirs.Document != first.Document || !theirs.Alive {
+			if theirs := statuses[other.name]; theirs.SharedGeneration != first.SharedGeneration || !theirs.Alive {
 				direct := ""
 				for _, said := range p.cluster.Records("config") {
 					direct += fmt.Sprintf(" %s:%s", said.Member, said.Body)
 				}
-				return fmt.Sprintf("%s believes that %s has %s (alive: %v); counters %+v; it heard%s", p.name, other.name, theirs.Document, theirs.Alive, p.cluster.Counters(), direct)
+				return fmt.Sprintf("%s believes that %s has %s (alive: %v); counters %+v; it heard%s", p.name, other.name, theirs.SharedGeneration, theirs.Alive, p.cluster.Counters(), direct)
 			}
 		}
 	}

@@ -314,8 +314,8 @@ func (r *rack) differs() string {
 		for _, n := range s.Nodes {
 			// Two nodes are in sync only after both have removed the same epochs, which
 			// depends on connections.
-			if n.State != "serving" || n.Drift != nil || n.Document != s.Nodes[0].Document {
-				return fmt.Sprintf("%s finds %s %s, with document %s", h.name, n.Name, n.State, n.Document)
+			if n.State != "serving" || n.Drift != nil || n.SharedGeneration != s.Nodes[0].SharedGeneration {
+				return fmt.Sprintf("%s finds %s %s, with document %s", h.name, n.Name, n.State, n.SharedGeneration)
 			}
 		}
 	}

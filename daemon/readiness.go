@@ -50,7 +50,7 @@ func (d *daemon) readinessView() readiness.View {
 	}
 	v.Excluded = d.cluster.Excluded()
 	v.Stalled, v.Accepting = s.Stalled, hasReadyWorker(s)
-	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedDocument
+	v.Outdated, v.Current = s.Outdated, s.Outdated == "" && s.Owner == datadir.OwnedShared
 	for _, vip := range s.VIPs {
 		v.Replying = append(v.Replying, vip.Addr.Unmap())
 	}

@@ -17,7 +17,7 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	saved := datadir.Record{Generation: node.Generation{Counter: 1, Node: "a"}, Owner: datadir.OwnedDocument, File: file, Settings: text,
+	saved := datadir.Record{Generation: node.Generation{Counter: 1, Node: "a"}, Owner: datadir.OwnedShared, File: file, Settings: text,
 		Objects: "listeners: { web: { bind: \":80\" } }\nroutes: [{ respond: { status: 7, body: secret } }]\n"}
 	if err := (datadir.Dir{Path: dir}).Commit(saved, nil); err != nil {
 		t.Fatal(err)

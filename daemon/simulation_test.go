@@ -204,13 +204,13 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 }
 
 // heartbeats stands for the fast path: the kernel of a node replies while its supervisor pauses.
-func (s *simulation) heartbeats() map[netip.Addr]steering.Pulse {
+func (s *simulation) heartbeats() map[netip.Addr]steering.Heartbeat {
 	if !s.fastpath {
 		return nil
 	}
-	all := map[netip.Addr]steering.Pulse{}
+	all := map[netip.Addr]steering.Heartbeat{}
 	for address, powered := range s.powered.Range {
-		all[address.(netip.Addr)] = steering.Pulse{Silent: !powered.(bool), Serving: powered.(bool)}
+		all[address.(netip.Addr)] = steering.Heartbeat{Silent: !powered.(bool), Serving: powered.(bool)}
 	}
 	return all
 }

@@ -54,7 +54,7 @@ func newValidate() *cobra.Command {
 		if len(notes) > 0 {
 			fmt.Fprintln(c.ErrOrStderr(), located(notes))
 		}
-		if node.Silent(cfg) {
+		if node.LooksTruncated(cfg) {
 			fmt.Fprintln(c.ErrOrStderr(), "note: the file has neither listeners nor services; a reload rejects it while some are running, unless it contains `listeners: {}`")
 		}
 		return err

@@ -9,13 +9,13 @@ import (
 // failoverRows caches the rows with their failover owners added. A failover owner takes the new connections to VIPs
 // that this node has withdrawn.
 type failoverRows struct {
-	of   *derivation
-	to   []string
-	rows []uint64
+	derivedFrom *derivation
+	to          []string
+	rows        []uint64
 }
 
 func (p *planner) withFailoverOwners(s steering.Steering, d *derivation) []uint64 {
-	if p.failover != nil && p.failover.of == d && slices.Equal(p.failover.to, s.FailoverTo) {
+	if p.failover != nil && p.failover.derivedFrom == d && slices.Equal(p.failover.to, s.FailoverTo) {
 		return p.failover.rows
 	}
 	newest := slices.Clone(s.Epochs[0].Members)
@@ -24,7 +24,7 @@ func (p *planner) withFailoverOwners(s steering.Steering, d *derivation) []uint6
 			newest[i].Weight, newest[i].Trial = 0, 0
 		}
 	}
-	a := &failoverRows{of: d, to: slices.Clone(s.FailoverTo), rows: slices.Clone(d.rows)}
+	a := &failoverRows{derivedFrom: d, to: slices.Clone(s.FailoverTo), rows: slices.Clone(d.rows)}
 	for row, owner := range Owners(newest) {
 		if owner >= 0 { // members starts with the newest epoch's members, in the same order
 			a.rows[row] |= uint64(d.local[owner]) << 48

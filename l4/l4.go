@@ -428,7 +428,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 	d.steering, d.derived = s, d.planner.last
 	d.prober.setPeers(d.otherPeers(), s.Tags, binary.BigEndian.Uint16(want.node.View[:]))
 	d.prober.rememberView(s)
-	d.refreshWays()
+	d.refreshOrRetryNextHops()
 	if err := d.placeAgent(); err != nil && d.options.Backend { // on a node, reconcileHost reports the error
 		return err
 	}

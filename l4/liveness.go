@@ -102,7 +102,7 @@ type liveness struct {
 	joining       bool   // this node has joined, and the peer has not replied since
 	replied       bool   // at least one reply has arrived
 	view          uint16
-	pulse         steering.Pulse // according to the last reply
+	heartbeat     steering.Heartbeat // according to the last reply
 	size          pathSize
 }
 
@@ -201,7 +201,7 @@ func without(members, others []steering.Member) []steering.Member {
 // row. Neither then needs to suppress resets, which the clients of the dead members are waiting for.
 func (p *prober) lacksOnlyDeaths(l *liveness) bool {
 	theirs, known := p.earlier[l.view]
-	if !known || l.view == p.view || l.pulse.Supervised || p.awaits {
+	if !known || l.view == p.view || l.heartbeat.Supervised || p.awaits {
 		return false
 	}
 	return !slices.ContainsFunc(without(theirs, p.members), func(m steering.Member) bool {
@@ -380,7 +380,7 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 	l.size.receive(outerHeaders(from) + len(b))
 	l.view = binary.BigEndian.Uint16(b[6:])
 	age := func(at int) time.Duration { return time.Duration(binary.BigEndian.Uint16(b[at:])) * time.Millisecond }
-	l.pulse = steering.Pulse{View: l.view, Supervised: age(16) < supervisedWithin, Serving: age(18) < servingWithin}
+	l.heartbeat = steering.Heartbeat{View: l.view, Supervised: age(16) < supervisedWithin, Serving: age(18) < servingWithin}
 }
 
 // updateSlack recomputes a peer's slack from the strain. It leaves a peer that is already down alone, so that more
@@ -502,18 +502,18 @@ const (
 )
 
 // Heartbeats returns the liveness of each peer that has answered a heartbeat, or should have by now.
-func (d *Datapath) Heartbeats() map[netip.Addr]steering.Pulse {
+func (d *Datapath) Heartbeats() map[netip.Addr]steering.Heartbeat {
 	if d.prober == nil {
 		return nil
 	}
 	d.prober.mu.Lock()
 	defer d.prober.mu.Unlock()
-	pulses := make(map[netip.Addr]steering.Pulse, len(d.prober.peers))
+	pulses := make(map[netip.Addr]steering.Heartbeat, len(d.prober.peers))
 	for a, l := range d.prober.peers {
 		if l.overdue() {
-			pulses[a] = steering.Pulse{Silent: true}
+			pulses[a] = steering.Heartbeat{Silent: true}
 		} else if l.replied {
-			pulses[a] = l.pulse
+			pulses[a] = l.heartbeat
 		}
 	}
 	return pulses

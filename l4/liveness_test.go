@@ -288,7 +288,7 @@ func TestAStoppedSupervisorHoldsBackNoResetsIfItHasOnlyMissedADeath(t *testing.T
 		{"a death, and a drain that has ended", [][]steering.Member{rest, {drained, edge2}, rest}, dead, false, true},
 	} {
 		s := steeringOf(edge1, []steering.Member{edge1, edge2, edge3})
-		stopped := &liveness{replied: true, view: viewOf(s), pulse: steering.Pulse{Supervised: c.supervised}}
+		stopped := &liveness{replied: true, view: viewOf(s), heartbeat: steering.Heartbeat{Supervised: c.supervised}}
 		p := &prober{tags: []uint32{1}, peers: map[netip.Addr]*liveness{edge2.Address: stopped, edge3.Address: &c.removed}}
 		p.rememberView(s)
 		for _, members := range c.changes {

@@ -115,8 +115,8 @@ func TestTheIDOfAReplySelectsItsClientAtASharedPort(t *testing.T) {
 		t.Errorf("replies go to %v; one with another ID and a copy must reach no client", clients)
 	}
 	r.d.flows.sweep()
-	if r.d.flows.census().flows != 2 {
-		t.Errorf("%d flows, want the two open queries", r.d.flows.census().flows)
+	if r.d.flows.lastCounts().flows != 2 {
+		t.Errorf("%d flows, want the two open queries", r.d.flows.lastCounts().flows)
 	}
 
 	first, later := replyFrame(2000, append(dnsQuery(7), make([]byte, 7)...)), replyFrame(2000, dnsQuery(9))

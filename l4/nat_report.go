@@ -18,7 +18,7 @@ func (d *Datapath) NATFlows() map[lb.BackendID]int {
 	if d.flows.capacity() == 0 {
 		return nil
 	}
-	open := d.flows.currentCensus().open
+	open := d.flows.currentCounts().open
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	flows := map[lb.BackendID]int{}
@@ -50,7 +50,7 @@ func (d *Datapath) natSamples() []stats.Sample {
 		return nil
 	}
 	return []stats.Sample{
-		{Name: "lbd_nat_flows", Gauge: true, Value: float64(d.flows.census().flows)},
+		{Name: "lbd_nat_flows", Gauge: true, Value: float64(d.flows.lastCounts().flows)},
 		{Name: "lbd_nat_flows_limit", Gauge: true, Value: float64(d.flows.capacity())},
 		{Name: "lbd_nat_source_ports", Gauge: true, Value: float64(d.nat.ports.count)},
 	}
@@ -65,7 +65,7 @@ func (d *Datapath) natShortages() (problems []string) {
 		return nil
 	}
 	const morePorts = "narrow net.ipv4.ip_local_port_range or add ports to net.ipv4.ip_local_reserved_ports"
-	c, ports := d.flows.census(), d.nat.ports.count
+	c, ports := d.flows.lastCounts(), d.nat.ports.count
 	if c.err != nil {
 		problems = append(problems, c.err.Error())
 	}

@@ -34,12 +34,12 @@ type flowTable struct {
 	table  *ebpf.Map // nil if there is no NAT service
 
 	sweeping sync.Mutex // one sweep at a time
-	last     atomic.Pointer[census]
+	last     atomic.Pointer[flowCounts]
 	changes  atomic.Uint64 // calls of Apply that wrote maps
 }
 
 // flowCounts is the result of a sweep.
-type census struct {
+type flowCounts struct {
 	// flows counts the flows in the table, including closed connections that wait for retransmissions.
 	flows int
 	// ports maps a backend number to the count of source ports in use towards that backend's busiest port.
@@ -134,15 +134,15 @@ func (t *flowTable) capacity() (flows int) {
 	return flows
 }
 
-// census returns the result of the last sweep.
-func (t *flowTable) census() *census { return cmp.Or(t.last.Load(), &census{}) }
+// lastCounts returns the result of the last sweep.
+func (t *flowTable) lastCounts() *flowCounts { return cmp.Or(t.last.Load(), &flowCounts{}) }
 
-// currentCensus sweeps first if the maps have changed since the last sweep began.
-func (t *flowTable) currentCensus() *census {
+// currentCounts sweeps first if the maps have changed since the last sweep began.
+func (t *flowTable) currentCounts() *flowCounts {
 	if c := t.last.Load(); c == nil || c.changes != t.changes.Load() {
 		t.sweep()
 	}
-	return t.census()
+	return t.lastCounts()
 }
 
 // isLive mirrors live_flow in bpf/nat_flow.h.
@@ -156,9 +156,9 @@ func (t *flowTable) sweep() {
 	t.sweeping.Lock()
 	defer t.sweeping.Unlock()
 	t.use(func() {
-		c := &census{ports: map[uint32]int{}, open: map[uint32]int{}, byPort: map[backendPort]int{}, changes: t.changes.Load()}
+		c := &flowCounts{ports: map[uint32]int{}, open: map[uint32]int{}, byPort: map[backendPort]int{}, changes: t.changes.Load()}
 		now, reservations := monotonic(), 0
-		reserved := make(map[bpf.NATTuple]struct{}, t.census().flows)
+		reserved := make(map[bpf.NATTuple]struct{}, t.lastCounts().flows)
 		c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
 			switch {
 			case key.Query != 0:
@@ -187,7 +187,7 @@ func (t *flowTable) sweep() {
 	})
 }
 
-func (c *census) add(key *bpf.NATTuple, e *bpf.NATEntry) {
+func (c *flowCounts) add(key *bpf.NATTuple, e *bpf.NATEntry) {
 	c.flows++
 	if at := (backendPort{e.Backend, e.Other.Sport}); !e.Spare(key) {
 		c.byPort[at]++

@@ -90,7 +90,7 @@ func (p pathProbe) await(ctx context.Context, replies <-chan probeReply, until <
 	for {
 		select {
 		case r := <-replies:
-			if p.gets(r) {
+			if p.matches(r) {
 				return r, true
 			}
 		case <-until:
@@ -101,8 +101,8 @@ func (p pathProbe) await(ctx context.Context, replies <-chan probeReply, until <
 	}
 }
 
-// gets reports whether a reply that arrived at the probe's port belongs to the probe.
-func (p pathProbe) gets(r probeReply) bool {
+// matches reports whether a reply that arrived at the probe's port belongs to the probe.
+func (p pathProbe) matches(r probeReply) bool {
 	if r.protocol == unix.IPPROTO_UDP {
 		return r.from == p.VIP.Addr && r.server == p.VIP.Port
 	}

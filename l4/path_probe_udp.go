@@ -61,7 +61,7 @@ func (c *pathConn) Read(into []byte) (int, error) {
 		select {
 		case r := <-c.replies:
 			switch {
-			case r.protocol != unix.IPPROTO_UDP || !c.probe.gets(r):
+			case r.protocol != unix.IPPROTO_UDP || !c.probe.matches(r):
 			case r.refused:
 				return 0, unix.ECONNREFUSED
 			default:

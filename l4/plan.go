@@ -42,7 +42,7 @@ type planner struct {
 	cookie   func(fd int) (uint64, error) // returns the cookie of a socket
 	last     *derivation                  // cached, because the epochs rarely change
 	failover *failoverRows                // cached, because the failover owners rarely change
-	rings    map[uint32]placed            // cached, because the backends rarely change
+	rings    map[uint32]cachedRing        // cached, because the backends rarely change
 }
 
 // derivation holds the rows computed from a list of epochs, along with the intermediate results. It is immutable.

@@ -43,7 +43,7 @@ func unmappedVIP(v steering.VIP) steering.VIP {
 }
 
 // cachedRing holds a computed ring together with the shares that it was computed from.
-type placed struct {
+type cachedRing struct {
 	shares []share
 	places []int16
 }
@@ -153,9 +153,9 @@ func (p *planner) place(number uint32, s steering.SteeredService) []int16 {
 		return last.places
 	}
 	if p.rings == nil {
-		p.rings = map[uint32]placed{}
+		p.rings = map[uint32]cachedRing{}
 	}
-	p.rings[number] = placed{shares, ring(shares)}
+	p.rings[number] = cachedRing{shares, ring(shares)}
 	return p.rings[number].places
 }
 

@@ -141,7 +141,7 @@ func (d *Datapath) reconcileTraffic() {
 
 // followPaths updates the next hops, and the limits that depend on their MTUs.
 func (d *Datapath) followPaths() {
-	d.refreshWays()
+	d.refreshOrRetryNextHops()
 	d.refreshNAT()
 	before := d.mss
 	if err := d.limitSegments(); err != nil {
@@ -163,8 +163,8 @@ func (d *Datapath) reconcileHost() {
 	}
 }
 
-// refreshWays refreshes the next hops, and lets runRefresh repeat that soon if one is missing.
-func (d *Datapath) refreshWays() {
+// refreshOrRetryNextHops refreshes the next hops, and lets runRefresh repeat that soon if one is missing.
+func (d *Datapath) refreshOrRetryNextHops() {
 	if !d.refreshNextHops() {
 		select {
 		case d.refreshNow <- struct{}{}:

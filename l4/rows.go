@@ -137,7 +137,7 @@ func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) 
 	}
 	p := precedence{members: members, keys: keysOf(members), listed: int16(len(epochs[0].Members))}
 	for i, e := range epochs[1:] {
-		addOwners(rows, owners(e), present[i+1], p.displace)
+		addOwners(rows, owners(e), present[i+1], p.preempt)
 	}
 	for i, e := range epochs {
 		if rebooted[i] != nil {
@@ -213,9 +213,9 @@ type precedence struct {
 	listed  int16 // members[:listed] belong to the current epoch
 }
 
-// displace replaces the last owner in the chain with an older owner, if the older one takes precedence. The newest
+// preempt replaces the last owner in the chain with an older owner, if the older one takes precedence. The newest
 // previous owner always stays, because it may not have published its pinned flows yet.
-func (p precedence) displace(c *chain, row int, older int16) {
+func (p precedence) preempt(c *chain, row int, older int16) {
 	if p.precedes(older, c[2], row) {
 		c[2] = older
 	}

@@ -373,17 +373,17 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 		p1.receive(edge2.Address, out[42:62])
 		return p1.peers[edge2.Address]
 	}
-	if l := answer(); !l.replied || l.missed != 0 || l.view != binary.BigEndian.Uint16(r.have.node.View[:]) || l.pulse != (steering.Pulse{View: l.view}) {
+	if l := answer(); !l.replied || l.missed != 0 || l.view != binary.BigEndian.Uint16(r.have.node.View[:]) || l.heartbeat != (steering.Heartbeat{View: l.view}) {
 		t.Errorf("there was no heartbeat yet: %+v", l)
 	}
 	r.loopsRan(uint64(3 * time.Second))
 	if err := r.SupervisedAt.Put(uint32(0), r.now()+uint64(time.Hour)); err != nil { // a time that stays recent
 		t.Fatal(err)
 	}
-	if l := answer(); l.pulse != (steering.Pulse{View: l.view, Supervised: true}) {
-		t.Errorf("the supervisor runs and the event loops ran 3 s ago, but the reply has %+v", l.pulse)
+	if l := answer(); l.heartbeat != (steering.Heartbeat{View: l.view, Supervised: true}) {
+		t.Errorf("the supervisor runs and the event loops ran 3 s ago, but the reply has %+v", l.heartbeat)
 	}
-	if err := r.LoopHeartbeat.Put(uint32(0), r.now()+uint64(time.Hour)); err != nil || !answer().pulse.Serving {
+	if err := r.LoopHeartbeat.Put(uint32(0), r.now()+uint64(time.Hour)); err != nil || !answer().heartbeat.Serving {
 		t.Errorf("the reply does not show that the event loops run (%v)", err)
 	}
 	for sentence, f := range map[string][]byte{

@@ -56,13 +56,13 @@ VIP is included. A node runs one capture at a time, limited by --packets and
 		if err != nil {
 			return err
 		}
-		c.printError("%s", captureSaid(done, ctx.Err() != nil))
+		c.printError("%s", captureSummary(done, ctx.Err() != nil))
 		return nil
 	}
 	return cmd
 }
 
-func captureSaid(done admin.CaptureResult, interrupted bool) string {
+func captureSummary(done admin.CaptureResult, interrupted bool) string {
 	if interrupted {
 		return "interrupted: the file holds the packets captured so far"
 	}

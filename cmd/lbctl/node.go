@@ -66,7 +66,7 @@ func nodeTable(all []admin.Node) *table {
 		if n.Connections != nil {
 			connections = *n.Connections
 		}
-		t.add(n.Name, name, n.State, shareOf(n, all), connections, inSync(n), n.Address, fmt.Sprintf("%04x", n.View), orDash(n.Generation), orDash(n.Document), age(n.Since), n.Weight)
+		t.add(n.Name, name, n.State, shareOf(n, all), connections, inSync(n), n.Address, fmt.Sprintf("%04x", n.View), orDash(n.Generation), orDash(n.SharedGeneration), age(n.Since), n.Weight)
 	}
 	return t
 }
@@ -91,7 +91,7 @@ func orDash(s string) string { return cmp.Or(s, "-") }
 func inSync(n admin.Node) string {
 	switch {
 	case n.Drift != nil:
-		return "differs: " + n.Drift.Document.String()
+		return "differs: " + n.Drift.SharedGeneration.String()
 	case !n.Listed:
 		return "gets no traffic"
 	case n.InSync:

@@ -33,12 +33,12 @@ errors, ejections, events, and operator commands.`,
 			if c.format != "table" && c.format != "wide" {
 				return c.show(s, &table{names: []string{s.Verdict}})
 			}
-			return writeStory(c.out, s, c.format == "wide")
+			return writeBackendExplanation(c.out, s, c.format == "wide")
 		},
 	})
 }
 
-func writeStory(w io.Writer, s admin.BackendExplanation, wide bool) error {
+func writeBackendExplanation(w io.Writer, s admin.BackendExplanation, wide bool) error {
 	b := s.Backend
 	fmt.Fprintf(w, "%s  %s  weight %s  %d in progress  %s\n", b.ID, b.State, weight(b), b.Active, words.Plural(b.Connections, "connection"))
 	fmt.Fprintln(w, cell(s.Verdict))
@@ -55,7 +55,7 @@ func writeStory(w io.Writer, s admin.BackendExplanation, wide bool) error {
 		{"FAILED REQUESTS", failureTable(s.Failed)},
 		{"LAST CHECKS", checkTable(s.Checks)},
 		{"EVENTS", explanationEvents(s.Events)},
-		{"OPERATORS", actTable(s.Audit)},
+		{"OPERATORS", auditTable(s.Audit)},
 	} {
 		if err := part.table.writeTitled(w, part.title, wide); err != nil {
 			return err
@@ -84,20 +84,20 @@ func explanationEvents(all []lb.Event) *table {
 	return t
 }
 
-func actTable(all []admin.AuditEntry) *table {
+func auditTable(all []admin.AuditEntry) *table {
 	t := &table{heads: []string{"TIME", "USER", "ACTION", "RESULT"}}
 	for _, a := range all {
 		result := "done"
 		if a.Rejected != "" {
 			result = "rejected: " + a.Rejected
 		}
-		t.add("", stamp(a.Time), a.By, did(a), result)
+		t.add("", stamp(a.Time), a.By, describeAuditEntry(a), result)
 	}
 	return t
 }
 
-// did describes an audit entry.
-func did(a admin.AuditEntry) string {
+// describeAuditEntry describes an audit entry.
+func describeAuditEntry(a admin.AuditEntry) string {
 	order, _ := a.Body.(map[string]any)
 	var parts []string
 	switch {

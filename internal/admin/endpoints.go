@@ -80,10 +80,10 @@ func (a *endpointServer) endpoints() []endpoint {
 		{"GET", "/v1/version", everyUser, "Version of the running lbd", nil, nil, Version{}, part(c, func(s Status) Version { return thisVersion(s.Version) })},
 		{"GET", "/v1/events", everyUser, "Events after a sequence number; with Accept: text/event-stream, a stream of new events", []param{{"after", "integer", "sequence number of the last event that the client has"}}, nil, []lb.Event{}, a.events},
 		{"GET", "/v1/cache", everyUser, "Memory use and hit ratios of the HTTP cache, and reasons why responses were not stored", nil, nil, Cache{}, read(c.Cache)},
-		{"POST", "/v1/cache/explain", operator, "Explanation of what a request would get from the HTTP cache, with the stored responses of its URL; sends no traffic", nil, ExplainRequest{}, CacheExplanation{}, order(c.ExplainCache)},
-		{"POST", "/v1/explain", everyUser, "Explanation of how a flow or a request is routed; sends no traffic", nil, ExplainRequest{}, Explanation{}, order(c.Explain)},
+		{"POST", "/v1/cache/explain", operator, "Explanation of what a request would get from the HTTP cache, with the stored responses of its URL; sends no traffic", nil, ExplainRequest{}, CacheExplanation{}, serveQuery(c.ExplainCache)},
+		{"POST", "/v1/explain", everyUser, "Explanation of how a flow or a request is routed; sends no traffic", nil, ExplainRequest{}, Explanation{}, serveQuery(c.Explain)},
 		{"POST", "/v1/capture", operator, "Packets in the fast path with their verdicts, as pcapng, limited in number and duration", nil, CaptureRequest{}, pcapng{}, a.capture},
-		{"POST", "/v1/workers/profile", operator, "Profile of a worker, for go tool pprof", nil, api.ProfileRequest{}, api.Profile{}, order(c.Profile)},
+		{"POST", "/v1/workers/profile", operator, "Profile of a worker, for go tool pprof", nil, api.ProfileRequest{}, api.Profile{}, serveQuery(c.Profile)},
 		{"GET", "/v1/openapi.json", everyUser, "OpenAPI description of this API", nil, nil, map[string]any{}, a.openAPI},
 
 		{"GET", "/v1/config", operator, "Configuration of listeners, routes, pools and services; the ETag is the generation", []param{{"generation", "string", "such as 42@edge-1"}}, nil, document{}, a.document},
@@ -159,8 +159,8 @@ func (a *endpointServer) ban(c *call) error {
 	return writeJSON(c.w, done)
 }
 
-// known rejects unknown parameters.
-func (e endpoint) known(r *http.Request) error {
+// checkParams rejects unknown parameters.
+func (e endpoint) checkParams(r *http.Request) error {
 	for name, values := range r.URL.Query() {
 		i := slices.IndexFunc(e.query, func(p param) bool { return p.name == name })
 		switch {
@@ -235,8 +235,8 @@ func part[T any](from Control, of func(Status) T) func(*call) error {
 	})
 }
 
-// order serves a query with a JSON body.
-func order[In, Out any](do func(context.Context, In) (Out, error)) func(*call) error {
+// serveQuery serves a query with a JSON body.
+func serveQuery[In, Out any](do func(context.Context, In) (Out, error)) func(*call) error {
 	return func(c *call) error {
 		var in In
 		if err := readJSON(c.r, &in); err != nil {

@@ -159,7 +159,7 @@ func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 		r.Body = http.MaxBytesReader(w, r.Body, limit)
 		w = timedWriter{w}
 		c := &call{endpoint: e, w: w, r: r}
-		err := e.known(r)
+		err := e.checkParams(r)
 		if err == nil {
 			err = a.route(c)
 		}

@@ -13,35 +13,35 @@ import (
 // Status is the state of a node: its listeners, routes, pools, services, workers and
 // problems, and the cluster as this node sees it.
 type Status struct {
-	Node        string              `json:"node"`
-	Version     string              `json:"version"`
-	Started     time.Time           `json:"started"`
-	State       string              `json:"state"`               // starting | serving | not ready | witness | draining | empty
-	Withdrawn   bool                `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
-	Generation  string              `json:"generation"`
-	Document    string              `json:"shared_generation,omitempty"` // revision of the shared configuration, if that owns the objects
-	Since       time.Time           `json:"since,omitzero"`              // start of the generation
-	Trial       *api.Trial          `json:"trial,omitempty"`             // nil unless a confirmation is pending
-	Owner       string              `json:"owner"`                       // owner of the objects: file | shared
-	File        string              `json:"file"`
-	Fastpath    Fastpath            `json:"fastpath"`
-	Connections int                 `json:"connections"`
-	Requests    int                 `json:"requests"`
-	Listeners   []Listener          `json:"listeners"`
-	Routes      []Route             `json:"routes"`
-	Canaries    []api.Canary        `json:"canaries"`
-	Pools       []Pool              `json:"pools"`
-	Services    []Service           `json:"services"`
-	Sources     []Source            `json:"sources"` // sources of discovered backends
-	Workers     []api.Worker        `json:"workers"`
-	Drains      []stats.WorkerDrain `json:"worker_drains,omitempty"` // drains of old workers, including the last ones that exited
-	Nodes       []Node              `json:"nodes"`
-	Unreachable []string            `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
-	Store       *api.StoreStatus    `json:"store,omitempty"`       // the store of the shared configuration; nil if there is none
-	Routers     []api.BGPPeer       `json:"routers"`               // the BGP peers that get routes to the VIPs
-	VIPs        []steering.Reach    `json:"vips"`
-	Problems    []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
-	Notes       []string            `json:"notes"`    // chosen modes, and limitations of this host
+	Node             string              `json:"node"`
+	Version          string              `json:"version"`
+	Started          time.Time           `json:"started"`
+	State            string              `json:"state"`               // starting | serving | not ready | witness | draining | empty
+	Withdrawn        bool                `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
+	Generation       string              `json:"generation"`
+	SharedGeneration string              `json:"shared_generation,omitempty"` // revision of the shared configuration, if that owns the objects
+	Since            time.Time           `json:"since,omitzero"`              // start of the generation
+	Trial            *api.Trial          `json:"trial,omitempty"`             // nil unless a confirmation is pending
+	Owner            string              `json:"owner"`                       // owner of the objects: file | shared
+	File             string              `json:"file"`
+	Fastpath         Fastpath            `json:"fastpath"`
+	Connections      int                 `json:"connections"`
+	Requests         int                 `json:"requests"`
+	Listeners        []Listener          `json:"listeners"`
+	Routes           []Route             `json:"routes"`
+	Canaries         []api.Canary        `json:"canaries"`
+	Pools            []Pool              `json:"pools"`
+	Services         []Service           `json:"services"`
+	Sources          []Source            `json:"sources"` // sources of discovered backends
+	Workers          []api.Worker        `json:"workers"`
+	Drains           []stats.WorkerDrain `json:"worker_drains,omitempty"` // drains of old workers, including the last ones that exited
+	Nodes            []Node              `json:"nodes"`
+	Unreachable      []string            `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
+	Store            *api.StoreStatus    `json:"store,omitempty"`       // the store of the shared configuration; nil if there is none
+	Routers          []api.BGPPeer       `json:"routers"`               // the BGP peers that get routes to the VIPs
+	VIPs             []steering.Reach    `json:"vips"`
+	Problems         []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
+	Notes            []string            `json:"notes"`    // chosen modes, and limitations of this host
 
 	Recent *verdict.Report `json:"-"` // the traffic that the server has yet to judge
 
@@ -262,21 +262,21 @@ type PacketCounter struct {
 
 // Node is a node of the cluster, or a standalone node.
 type Node struct {
-	Name        string     `json:"name"`
-	Self        bool       `json:"self"`
-	Address     string     `json:"address,omitempty"`
-	State       string     `json:"state"` // serving | witness | withdrawn | draining | empty | dead | left
-	Ready       bool       `json:"ready"`
-	Listed      bool       `json:"listed"` // owns rows in the current epoch
-	Weight      int        `json:"weight"`
-	View        uint16     `json:"view,omitempty"`
-	InSync      bool       `json:"in_sync"`                     // the node has the same epoch and objects as this one
-	Differs     string     `json:"differs,omitempty"`           // the part that differs from this node: epoch | objects
-	Generation  string     `json:"generation,omitempty"`        // the node's running generation
-	Document    string     `json:"shared_generation,omitempty"` // revision of the shared configuration that the node runs
-	Drift       *api.Drift `json:"drift,omitempty"`             // the revision that the node fails to build
-	Connections *int       `json:"connections,omitempty"`
-	Since       time.Time  `json:"since,omitzero"`
+	Name             string     `json:"name"`
+	Self             bool       `json:"self"`
+	Address          string     `json:"address,omitempty"`
+	State            string     `json:"state"` // serving | witness | withdrawn | draining | empty | dead | left
+	Ready            bool       `json:"ready"`
+	Listed           bool       `json:"listed"` // owns rows in the current epoch
+	Weight           int        `json:"weight"`
+	View             uint16     `json:"view,omitempty"`
+	InSync           bool       `json:"in_sync"`                     // the node has the same epoch and objects as this one
+	Differs          string     `json:"differs,omitempty"`           // the part that differs from this node: epoch | objects
+	Generation       string     `json:"generation,omitempty"`        // the node's running generation
+	SharedGeneration string     `json:"shared_generation,omitempty"` // revision of the shared configuration that the node runs
+	Drift            *api.Drift `json:"drift,omitempty"`             // the revision that the node fails to build
+	Connections      *int       `json:"connections,omitempty"`
+	Since            time.Time  `json:"since,omitzero"`
 }
 
 // Document is the text of a generation.

@@ -123,8 +123,8 @@ type Trial struct {
 
 // Drift describes a revision of the shared configuration that a node cannot build.
 type Drift struct {
-	Document state.Generation `json:"shared_generation"`
-	Text     string           `json:"text"` // the error, with its line
+	SharedGeneration state.Generation `json:"shared_generation"`
+	Text             string           `json:"text"` // the error, with its line
 }
 
 // HistoryEntry describes a saved generation.

@@ -336,7 +336,7 @@ type FileOptions struct {
 // positions. Even then, the returned contents are consistent: a file that fails gets its content from Known, and so do
 // the other files in its group, such as a certificate's key. A file that Known lacks is left out.
 func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
-	r := fileReader{o: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{}}
+	r := fileReader{opts: o, contents: make(map[string][]byte, len(o.Known)), failed: map[string]error{}, undone: map[string]bool{}}
 	good := make([]*fileGroup, 0, len(c.files))
 	for i := range c.files {
 		for _, f := range c.files[i].files {
@@ -405,7 +405,7 @@ func (c *Config) HasFiles(contents map[string][]byte) bool {
 
 // fileReader holds the state of one call of ReadFiles.
 type fileReader struct {
-	o        FileOptions
+	opts     FileOptions
 	contents map[string][]byte
 	failed   map[string]error // read errors, by file name
 	undone   map[string]bool  // files that were reverted to their known content in this round
@@ -417,7 +417,7 @@ func (r *fileReader) read(name string) {
 	if r.contents[name] != nil || r.failed[name] != nil {
 		return
 	}
-	text, err := r.o.Read(name)
+	text, err := r.opts.Read(name)
 	r.total += len(text)
 	if err == nil && r.total > maxFiles {
 		err = fmt.Errorf("the files of this configuration total more than %d bytes", maxFiles)
@@ -426,7 +426,7 @@ func (r *fileReader) read(name string) {
 		r.failed[name] = err
 		return
 	}
-	if known := r.o.Known[name]; known != nil && bytes.Equal(known, text) {
+	if known := r.opts.Known[name]; known != nil && bytes.Equal(known, text) {
 		r.contents[name] = known // comparing a slice with itself later takes no time
 		return
 	}
@@ -444,7 +444,7 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 		r.read(key)
 		return &fileGroup{files: []fileName{{cert, f.at}, {key, f.at}}, check: checkPair}
 	}
-	listing := r.o.Known[f.name]
+	listing := r.opts.Known[f.name]
 	if now := r.contents[f.name]; !certfile.IsEmpty(now) { // an empty listing is reverted later
 		listing = certfile.KeepKeys(f.name, now, listing, func(cert, key string) bool { return r.right(pair(cert, key), false) })
 		r.contents[f.name] = listing
@@ -465,9 +465,9 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 			r.report(f, CodeFileRead, "cannot read %s: %s", f.title(), plainCause(err))
 			ok = false
 		}
-		known, had := r.o.Known[f.name]
+		known, had := r.opts.Known[f.name]
 		contents[i] = r.contents[f.name]
-		if why := r.o.Refused[f.name]; why != "" && contents[i] != nil && !bytes.Equal(contents[i], known) {
+		if why := r.opts.Refused[f.name]; why != "" && contents[i] != nil && !bytes.Equal(contents[i], known) {
 			r.report(f, CodeFileContent, "%s is rejected: %s", f.title(), why)
 			ok = false
 		}
@@ -478,7 +478,7 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 	case !ok || same:
 		return ok
 	case g.judge != nil:
-		err := g.judge(r.o, r.contents)
+		err := g.judge(r.opts, r.contents)
 		var many Errors
 		errors.As(err, &many)
 		r.errs = append(r.errs, many...)
@@ -495,7 +495,7 @@ func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 func (r *fileReader) undo(g *fileGroup) {
 	for _, f := range g.files {
 		r.undone[f.name] = true
-		if known, had := r.o.Known[f.name]; had {
+		if known, had := r.opts.Known[f.name]; had {
 			r.contents[f.name] = known
 			delete(r.failed, f.name)
 		} else {

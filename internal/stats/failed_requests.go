@@ -147,9 +147,9 @@ func LastFailures(all []FailedRequest, limit int) []FailedRequest {
 	newestFirst := func(a, b FailedRequest) int { return b.Time.Compare(a.Time) }
 	slices.SortStableFunc(all, newestFirst)
 	all = mergeRepetitions(all)
-	all = inTurns(all, func(r *FailedRequest) any { return [2]any{r.Cause, r.Client.Addr()} })
-	all = inTurns(all, func(r *FailedRequest) any { return r.Cause })
-	all = inTurns(all, func(r *FailedRequest) any { return r.Type() })
+	all = roundRobin(all, func(r *FailedRequest) any { return [2]any{r.Cause, r.Client.Addr()} })
+	all = roundRobin(all, func(r *FailedRequest) any { return r.Cause })
+	all = roundRobin(all, func(r *FailedRequest) any { return r.Type() })
 	all = append([]FailedRequest{}, all[:min(len(all), limit)]...)
 	slices.SortStableFunc(all, newestFirst)
 	return all
@@ -176,8 +176,8 @@ func mergeRepetitions(all []FailedRequest) []FailedRequest {
 	return merged
 }
 
-// inTurns returns the first entry of each group, then the second of each, and so on.
-func inTurns(all []FailedRequest, groupOf func(*FailedRequest) any) []FailedRequest {
+// roundRobin returns the first entry of each group, then the second of each, and so on.
+func roundRobin(all []FailedRequest, groupOf func(*FailedRequest) any) []FailedRequest {
 	var rounds [][]FailedRequest
 	taken := map[any]int{}
 	for i := range all {

@@ -121,8 +121,8 @@ func View(epochs []Epoch) uint16 {
 	return max(1, uint16(s^s>>16^s>>32^s>>48))
 }
 
-// Pulse is what heartbeat replies reveal about a peer.
-type Pulse struct {
+// Heartbeat is what heartbeat replies reveal about a peer.
+type Heartbeat struct {
 	Silent     bool   // its kernel does not reply, so the other fields are zero
 	Serving    bool   // the event loops of its workers run
 	Supervised bool   // its supervisor runs

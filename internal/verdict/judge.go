@@ -141,15 +141,15 @@ func Fold(problems []api.Problem) []api.Problem {
 	folded := []api.Problem{}
 	for i, p := range all {
 		if rootOf(i) == i {
-			p.PartOf, p.Related = nil, some(related[i])
+			p.PartOf, p.Related = nil, truncateList(related[i])
 			folded = append(folded, p)
 		}
 	}
 	return boundKinds(folded)
 }
 
-// some shortens a long list of sentences, replacing its end with "N more like these".
-func some(all []string) []string {
+// truncateList shortens a long list of sentences, replacing its end with "N more like these".
+func truncateList(all []string) []string {
 	if len(all) <= words.MaxNamed+1 {
 		return all
 	}

@@ -145,15 +145,15 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 		isOwn && f.Cause.Reason != "" && route.Requests.sum(n, bands) == 0 && r.span(band)-r.span(first+1) < time.Minute
 	// The margin is two standard deviations of a count of random arrivals.
 	servesAsBefore := edit.ServedSince >= fewFailures && edit.ServedSince >= 0.75*expected-2*math.Sqrt(expected) && !isUnusual(f.Cause)
-	if !areNew || !workedBefore || servesAsBefore || !r.isUncured(f, &route, t, n) {
+	if !areNew || !workedBefore || servesAsBefore || !r.stillRejects(f, &route, t, n) {
 		return outage{}
 	}
 	return outage{victim, n, edit.Text}
 }
 
-// isUncured reports whether the rejections in the newest n bands are still going on. t gives their share of the
+// stillRejects reports whether the rejections in the newest n bands are still going on. t gives their share of the
 // requests.
-func (r *Report) isUncured(f *Failure, victim *Route, t tally, n int) bool {
+func (r *Report) stillRejects(f *Failure, victim *Route, t tally, n int) bool {
 	recent := tally{failed: f.Counts.last(shortBands), requests: f.Counts.last(shortBands) + victim.Served.last(shortBands)}
 	hasRecovered := recent.requests >= 4*minFailures && recent.share() < t.share()/4 // a scanner may keep the rejections from ending
 	return !hasRecovered && r.continues(&f.Counts, n) && t.outlasts(tally{requests: victim.Served.last(f.Counts.newest())})
@@ -208,7 +208,7 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 			recent++
 		}
 		halfway := 1 - lost/expected/2 // between the rates during the outage and before it
-		isOver := served.last(recent) >= halfway*rate*r.span(recent).Seconds() || !r.isUncured(f, &route, tally{failed: lost, requests: expected}, n)
+		isOver := served.last(recent) >= halfway*rate*r.span(recent).Seconds() || !r.stillRejects(f, &route, tally{failed: lost, requests: expected}, n)
 		if score := lost * lost / expected; !isOver && score > highest {
 			best, highest = outage{victim, n, r.changeAround(n)}, score
 		}
@@ -230,7 +230,7 @@ func (r *Report) unusual(f *Failure) outage {
 	}
 	route := r.Routes[f.Cause.Route]
 	for _, n := range []int{route.Served.newest(), minuteBands, shortBands} {
-		if t := r.tally(&f.Counts, &route.Requests, n); t.failed >= minFailures && t.share() >= 1.0/3 && r.isUncured(f, &route, t, n) {
+		if t := r.tally(&f.Counts, &route.Requests, n); t.failed >= minFailures && t.share() >= 1.0/3 && r.stillRejects(f, &route, t, n) {
 			return outage{f.Cause.Route, n, r.changeBeforeErrors(&f.Counts, &route)}
 		}
 	}

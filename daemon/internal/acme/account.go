@@ -46,6 +46,6 @@ func (m *Manager) ensureAccount(a *config.ACMESettings) {
 		err = m.storage.save(id, uint64(math.MaxInt64-now.UnixMilli()), now.Add(keepAccount), saved)
 	}
 	if err != nil && m.storage.unwritable() == nil { // exchange already reports disk errors
-		m.o.Log.Error("create the key of the ACME account", "err", err)
+		m.opts.Log.Error("create the key of the ACME account", "err", err)
 	}
 }

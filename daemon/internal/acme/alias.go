@@ -32,7 +32,7 @@ type aliases struct {
 func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	a := aliases{resolvers: m.o.Resolvers}
+	a := aliases{resolvers: m.opts.Resolvers}
 	if a.resolvers == nil {
 		a.resolvers = systemResolvers()
 	}

@@ -35,7 +35,7 @@ const (
 
 // ca holds what this process knows about the CA, and counts the requests to it.
 type ca struct {
-	o Options
+	opts Options
 
 	mu         sync.Mutex // guards the fields below
 	locations  map[string]string
@@ -46,7 +46,7 @@ type ca struct {
 }
 
 func (c *ca) init(o Options) {
-	c.o, c.locations, c.counts = o, map[string]string{}, map[string]uint64{}
+	c.opts, c.locations, c.counts = o, map[string]string{}, map[string]uint64{}
 }
 
 // skew returns how far this node's clock is behind the CA's. It returns 0 if the difference is less than skewFrom, or
@@ -54,7 +54,7 @@ func (c *ca) init(o Options) {
 func (c *ca) skew() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	step := c.o.Now().Add(c.difference).Sub(c.date.Add(time.Since(c.received)))
+	step := c.opts.Now().Add(c.difference).Sub(c.date.Add(time.Since(c.received)))
 	if c.difference.Abs() < skewFrom || step.Abs() >= skewFrom {
 		return 0
 	}
@@ -94,9 +94,9 @@ var errTooManyRequests = errors.New("the order has exceeded its limit of request
 
 // client returns a client for the directory of the configuration.
 func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
-	settings := &tls.Config{Time: func() time.Time { return c.o.Now().Add(c.skew()) }}
+	settings := &tls.Config{Time: func() time.Time { return c.opts.Now().Add(c.skew()) }}
 	if a.CA != "" {
-		text, err := c.o.Read(a.CA)
+		text, err := c.opts.Read(a.CA)
 		if err != nil {
 			return nil, fmt.Errorf("read acme.ca: %w", err)
 		}
@@ -109,7 +109,7 @@ func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
 		Proxy: http.ProxyFromEnvironment, TLSClientConfig: settings, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 1, IdleConnTimeout: time.Minute,
 	}}
 	out := &client{meter: m}
-	out.Directory, out.UserAgent = a.URL(), "Cirque-lbd/"+c.o.Version
+	out.Directory, out.UserAgent = a.URL(), "Cirque-lbd/"+c.opts.Version
 	out.PollInterval, out.PollTimeout = pollEvery, pollFor
 	out.HTTPClient = &http.Client{Transport: m, Timeout: requestTimeout}
 	return out, nil
@@ -176,7 +176,7 @@ func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
 func (m *meter) readHeader(res *http.Response) {
 	if at, err := http.ParseTime(res.Header.Get("Date")); err == nil {
 		m.ca.mu.Lock()
-		m.ca.difference, m.ca.date, m.ca.received = at.Sub(m.ca.o.Now()), at, time.Now()
+		m.ca.difference, m.ca.date, m.ca.received = at.Sub(m.ca.opts.Now()), at, time.Now()
 		m.ca.mu.Unlock()
 	}
 	m.mu.Lock()
@@ -190,7 +190,7 @@ func (m *meter) readHeader(res *http.Response) {
 	if seconds, err := strconv.Atoi(text); err == nil && seconds > 0 {
 		m.retryAfter = min(time.Duration(min(seconds, int(maxPause/time.Second)))*time.Second, maxPause)
 	} else if at, err := http.ParseTime(text); err == nil {
-		m.retryAfter = min(max(0, at.Sub(m.ca.o.Now().Add(m.ca.skew()))), maxPause)
+		m.retryAfter = min(max(0, at.Sub(m.ca.opts.Now().Add(m.ca.skew()))), maxPause)
 	}
 }
 
@@ -233,7 +233,7 @@ func (c *ca) login(ctx context.Context, to *client, a *config.ACMESettings, save
 		out.Contact = []string{"mailto:" + a.Email}
 	}
 	if a.EAB != nil {
-		mac, err := c.o.Read(a.EAB.KeyFile)
+		mac, err := c.opts.Read(a.EAB.KeyFile)
 		if err != nil {
 			return out, fmt.Errorf("read acme.eab.key_file: %w", err)
 		}

@@ -76,7 +76,7 @@ func (t *attempt) changeRecord(ctx context.Context, r txtRecord, add bool) error
 	}
 	ctx, cancel := context.WithTimeout(ctx, programTimeout)
 	defer cancel()
-	if output, err := runProgram(ctx, filepath.Join(t.m.o.Programs, t.a.DNS.Exec), action, name, value); err != nil {
+	if output, err := runProgram(ctx, filepath.Join(t.m.opts.Programs, t.a.DNS.Exec), action, name, value); err != nil {
 		return fmt.Errorf("run acme.dns.exec: %s %s %s: %w: %s", t.a.DNS.Exec, action, name, err, output[:min(len(output), maxErrorText/2)])
 	}
 	return nil
@@ -113,7 +113,7 @@ func (t *attempt) removeRecords(ctx context.Context) {
 	defer cancel()
 	for _, r := range t.records {
 		if err := t.changeRecord(ctx, r, false); err != nil && r.created {
-			t.m.o.Log.Warn("a DNS challenge record was not removed", "err", errorText(err))
+			t.m.opts.Log.Warn("a DNS challenge record was not removed", "err", errorText(err))
 		}
 	}
 }

@@ -101,7 +101,7 @@ func (r *replicas) replyRecords(request []byte) ([]byte, error) {
 		if b.Index < 0 || b.Index >= buckets {
 			return nil, errors.New("read the request: no such bucket")
 		}
-		for _, one := range r.storage.beside(b) {
+		for _, one := range r.storage.recordsMissingFrom(b) {
 			reply.Records, size = append(reply.Records, one), size+len(one.Body)
 		}
 	}
@@ -127,8 +127,8 @@ func (s *Storage) held(indexes []int) (all []heldBucket) {
 	return all
 }
 
-// beside returns this node's records in a bucket whose hashes the peer did not list.
-func (s *Storage) beside(b heldBucket) (all []Record) {
+// recordsMissingFrom returns this node's records in a bucket whose hashes the peer did not list.
+func (s *Storage) recordsMissingFrom(b heldBucket) (all []Record) {
 	held := make(map[uint64]bool, len(b.Hashes))
 	for _, hash := range b.Hashes {
 		held[hash] = true

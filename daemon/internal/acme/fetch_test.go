@@ -52,12 +52,12 @@ func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
 				}
 			},
 			"exchange": func(rt *rapid.T) { node(rt).exchange(t.Context(), nil) },
-			"cut":      func(rt *rapid.T) { g.kill(node(rt).o.Node) },
-			"heal":     func(rt *rapid.T) { g.revive(node(rt).o.Node) },
+			"cut":      func(rt *rapid.T) { g.kill(node(rt).opts.Node) },
+			"heal":     func(rt *rapid.T) { g.revive(node(rt).opts.Node) },
 		})
 		for range len(nodes) {
 			for _, n := range nodes {
-				g.revive(n.o.Node)
+				g.revive(n.opts.Node)
 				n.exchange(t.Context(), nil)
 			}
 		}
@@ -67,7 +67,7 @@ func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
 		}
 		for _, n := range nodes {
 			if got := n.storage.List(); !reflect.DeepEqual(got, want) {
-				rt.Fatalf("node %s has %v, want %v", n.o.Node, got, want)
+				rt.Fatalf("node %s has %v, want %v", n.opts.Node, got, want)
 			}
 		}
 	})
@@ -109,7 +109,7 @@ func TestANewNodeOrdersNothingBeforeItHasTheRecords(t *testing.T) {
 	if err := fresh.replicas.exchange(t.Context()); err == nil || fresh.replicas.membersKnown() {
 		t.Fatalf("after the error %v, the node may order: %t", err, fresh.replicas.membersKnown())
 	}
-	old.o.Cluster.Handle(recordsTopic, old.replicas.replyRecords)
+	old.opts.Cluster.Handle(recordsTopic, old.replicas.replyRecords)
 	clear(fresh.replicas.failed)
 	if err := fresh.replicas.exchange(t.Context()); err != nil || !fresh.replicas.membersKnown() {
 		t.Errorf("after the error %v, the node may order: %t", err, fresh.replicas.membersKnown())

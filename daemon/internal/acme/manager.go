@@ -63,7 +63,7 @@ const (
 
 // Manager obtains a node's certificates. In a cluster it orders this node's share of them.
 type Manager struct {
-	o        Options
+	opts     Options
 	storage  *Storage
 	replicas *replicas // nil on a standalone node
 	wake     chan struct{}
@@ -110,7 +110,7 @@ func New(o Options) *Manager {
 		o.Log.Warn(line)
 	}
 	m := &Manager{
-		o: o, storage: store, wake: make(chan struct{}, 1), changed: make(chan struct{}, 1),
+		opts: o, storage: store, wake: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 		temporary: map[string][]byte{}, ordering: map[string]bool{}, unsaved: map[string]time.Time{},
 		dueSince: map[string]time.Time{}, soon: map[string]time.Time{},
 	}
@@ -258,7 +258,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-m.wake:
-		case <-m.o.Requested:
+		case <-m.opts.Requested:
 		case <-next:
 			next = pace.After(tick)
 		}
@@ -305,7 +305,7 @@ func (m *Manager) exchange(ctx context.Context, c *config.Config) {
 		text = err.Error()
 	}
 	if text != m.failure && err != nil {
-		m.o.Log.Error(errorText(err))
+		m.opts.Log.Error(errorText(err))
 	}
 	m.failure = text
 }
@@ -319,7 +319,7 @@ func (m *Manager) publish() error {
 	m.mu.Lock()
 	state := nodeState{Answers: m.answers, digests: records, Passive: isPassive(m.config)}
 	m.mu.Unlock()
-	return stateTopic.Publish(m.o.Cluster, state)
+	return stateTopic.Publish(m.opts.Cluster, state)
 }
 
 // isPassive returns the value for nodeState.Passive. A node without a configuration is not passive, because it may
@@ -482,7 +482,7 @@ func (m *Manager) inherits(o *order) bool {
 }
 
 // now returns the current time, using the CA's clock if this node's clock differs from it.
-func (m *Manager) now() time.Time { return m.o.Now().Add(m.ca.skew()) }
+func (m *Manager) now() time.Time { return m.opts.Now().Add(m.ca.skew()) }
 
 // A record's name begins with one of these kinds.
 const (

@@ -92,10 +92,10 @@ func (m *Manager) onDemand() (all []*order) {
 
 // admitRequests starts admitting the domains that clients have requested, with fair queueing between clients.
 func (m *Manager) admitRequests(ctx context.Context, c *config.Config) {
-	if m.o.Requests == nil {
+	if m.opts.Requests == nil {
 		return
 	}
-	for _, r := range m.o.Requests() {
+	for _, r := range m.opts.Requests() {
 		m.requests.Add(r.Domain, fairshare.Client{Network: r.Network}, maxAdmissions)
 	}
 	if c.ACME.OnDemand == nil {
@@ -132,20 +132,20 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	m.admitting.Lock()
 	defer m.admitting.Unlock()
 	if err == nil {
-		err = room(m.onDemand(), maxOnDemand, c.ACME.OnDemand, network, m.now())
+		err = checkOnDemandLimits(m.onDemand(), maxOnDemand, c.ACME.OnDemand, network, m.now())
 	}
 	if err == nil {
 		o.Names, o.OnDemand, o.Admitted, o.Requester = w.domains, true, m.now().UTC(), network
 		err = m.storage.save(orderKind+w.id, 0, m.now().Add(keepOrder), o)
 	}
 	if err != nil && ctx.Err() == nil {
-		m.o.Note(lb.Event{Kind: "certificate.failed", Subject: domain, Detail: errorText(err)})
+		m.opts.Note(lb.Event{Kind: "certificate.failed", Subject: domain, Detail: errorText(err)})
 	}
 }
 
-// room returns an error if another on-demand certificate would exceed the total limit or the hourly limit, or the
+// checkOnDemandLimits returns an error if another on-demand certificate would exceed the total limit or the hourly limit, or the
 // client network's share of either.
-func room(all []*order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
+func checkOnDemandLimits(all []*order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
 	if len(all) >= most {
 		return fmt.Errorf("there are already %d on-demand certificates; use wildcards for your own domains", len(all))
 	}

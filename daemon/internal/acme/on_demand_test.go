@@ -148,7 +148,7 @@ func TestClientsTakeTurnsAtTheAdmission(t *testing.T) {
 		requests = append(requests, stats.CertificateRequest{Domain: fmt.Sprint(i, ".example"), Network: netip.MustParseAddr("192.0.2.1")})
 	}
 	requests = append(requests, stats.CertificateRequest{Domain: "customer.example", Network: netip.MustParseAddr("192.0.2.2")})
-	m := &Manager{o: Options{Requests: func() []stats.CertificateRequest { return requests }}, asking: asksAtOnce}
+	m := &Manager{opts: Options{Requests: func() []stats.CertificateRequest { return requests }}, asking: asksAtOnce}
 	var c config.Config
 	c.ACME.OnDemand = &config.ACMEOnDemand{}
 	m.admitRequests(t.Context(), &c)
@@ -184,10 +184,10 @@ func TestOneClientGetsHalfOfAllCertificatesOnDemand(t *testing.T) {
 	greedy, d := netip.MustParseAddr("192.0.2.1"), &config.ACMEOnDemand{PerHour: 50}
 	const most = 1000
 	var all []*order // of earlier hours
-	for room(all, most, d, greedy, time.Now()) == nil {
+	for checkOnDemandLimits(all, most, d, greedy, time.Now()) == nil {
 		all = append(all, &order{Requester: greedy})
 	}
-	if err := room(all, most, d, greedy.Next(), time.Now()); len(all) != most/2 || err != nil {
+	if err := checkOnDemandLimits(all, most, d, greedy.Next(), time.Now()); len(all) != most/2 || err != nil {
 		t.Errorf("one client gets %d certificates, and the next one: %v", len(all), err)
 	}
 }

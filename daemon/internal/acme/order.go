@@ -112,7 +112,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	before, nodes := t.state.clone(), m.challenged()
 	// Save the time of the next attempt before sending the first request, so that a restart after a crash does not
 	// repeat the requests at once.
-	t.state.Names, t.state.Node, t.state.Directory = names, m.o.Node, c.ACME.URL()
+	t.state.Names, t.state.Node, t.state.Directory = names, m.opts.Node, c.ACME.URL()
 	t.state.Failures++
 	t.state.Busy = true
 	t.state.Next = m.now().Add(t.pause()).UTC()
@@ -144,7 +144,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		defer m.failed(names, err, t.state.Advice, wait) // after the save, which would otherwise overwrite a reaction to the event
 	}
 	if err := t.save(); err != nil {
-		m.o.Log.Error("save the state of an order", "err", err)
+		m.opts.Log.Error("save the state of an order", "err", err)
 	}
 }
 
@@ -161,7 +161,7 @@ func (t *attempt) save() error {
 
 // fail records an error, plans the next attempt, and returns the time until then.
 func (t *attempt) fail(err error) time.Duration {
-	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a, t.m.o.Node)
+	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a, t.m.opts.Node)
 	next := t.pause()
 	if t.client != nil {
 		next = max(next, t.client.requestedPause())
@@ -172,8 +172,8 @@ func (t *attempt) fail(err error) time.Duration {
 	}
 	var problem acme.Problem
 	decided := errors.As(err, &problem)
-	if (!decided || errors.Is(err, errRecord) && !t.state.OnDemand) && !slices.Contains(t.state.Unable, t.m.o.Node) {
-		t.state.Unable = append(t.state.Unable, t.m.o.Node)
+	if (!decided || errors.Is(err, errRecord) && !t.state.OnDemand) && !slices.Contains(t.state.Unable, t.m.opts.Node) {
+		t.state.Unable = append(t.state.Unable, t.m.opts.Node)
 	}
 	passing := !decided || problem.Type == acme.ProblemTypeRateLimited || problem.Type == acme.ProblemTypeServerInternal
 	t.state.Tries++
@@ -195,7 +195,7 @@ func (m *Manager) failed(names []string, err error, advice string, wait time.Dur
 	if wait > 0 {
 		detail += "; next attempt in " + wait.Round(time.Second).String()
 	}
-	m.o.Note(lb.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
+	m.opts.Note(lb.Event{Kind: "certificate.failed", Subject: strings.Join(names, " "), Detail: detail})
 }
 
 // errNotDue ends a renewal that was started only because this node's clock is wrong.
@@ -360,10 +360,10 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	if err := t.m.storage.save(certificateKind+t.id, uint64(leaf.NotBefore.Unix()), leaf.NotAfter.Add(keepExpired), issued); err != nil {
 		return err
 	}
-	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.o.Node, OnDemand: t.state.OnDemand, Admitted: t.state.Admitted,
+	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.opts.Node, OnDemand: t.state.OnDemand, Admitted: t.state.Admitted,
 		Requester: t.state.Requester, Rejected: t.state.Rejected}
 	err = t.save()
-	t.m.o.Note(lb.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
+	t.m.opts.Note(lb.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),
 		Detail: fmt.Sprintf("by %s, valid until %s", leaf.Issuer.CommonName, leaf.NotAfter.UTC().Format(time.DateOnly))})
 	return err
 }

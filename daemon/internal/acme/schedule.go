@@ -113,7 +113,7 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	}
 	suggestion, err := m.suggestedRenewal(ctx, a, &issued)
 	if err != nil {
-		m.o.Log.Warn("the CA sent no renewal time for a certificate", "names", issued.Names, "renewal", issued.Renew, "err", errorText(err))
+		m.opts.Log.Warn("the CA sent no renewal time for a certificate", "names", issued.Names, "renewal", issued.Renew, "err", errorText(err))
 	}
 	if m.storage.read(certificateKind+id, new(certificate)) != rank {
 		return // another node has renewed it meanwhile
@@ -126,7 +126,7 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	}
 	if err := m.storage.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
 		m.noteUnsaved(id)
-		m.o.Log.Error("save the time of a renewal", "err", err)
+		m.opts.Log.Error("save the time of a renewal", "err", err)
 	}
 }
 

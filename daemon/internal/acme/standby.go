@@ -13,7 +13,7 @@ const standbyStep = 2 * time.Minute
 
 // owns reports whether this node is the owner of a record.
 func (m *Manager) owns(record string) bool {
-	return m.replicas == nil || m.replicas.owner(record) == m.o.Node
+	return m.replicas == nil || m.replicas.owner(record) == m.opts.Node
 }
 
 // hasTurn reports whether this node should do the work for a certificate. A node whose attempt failed for a local
@@ -26,7 +26,7 @@ func (m *Manager) hasTurn(id, directory string, now time.Time) bool {
 	place := m.replicas.rank(record)
 	var o order
 	m.storage.read(orderKind+id, &o)
-	if slices.Contains(o.Unable, m.o.Node) && !containsAll(o.Unable, m.replicas.members) && !o.isAtOtherCA(directory) && m.needs(id, &o, directory, now) {
+	if slices.Contains(o.Unable, m.opts.Node) && !containsAll(o.Unable, m.replicas.members) && !o.isAtOtherCA(directory) && m.needs(id, &o, directory, now) {
 		place += len(m.replicas.members)
 	}
 	if place == 0 {

@@ -13,7 +13,7 @@ import (
 
 // Renewals returns the state of each certificate in the running configuration, keyed by config.FileTitle of its file.
 func (m *Manager) Renewals() map[string]api.Renewal {
-	members := []string{m.o.Node}
+	members := []string{m.opts.Node}
 	if m.replicas != nil {
 		members = m.replicas.live()
 	}

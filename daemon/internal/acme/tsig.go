@@ -28,7 +28,7 @@ func (m *Manager) sendUpdate(ctx context.Context, client *dns.Client, u *config.
 		response, _, err := client.ExchangeContext(ctx, update, u.Server)
 		return response, err
 	}
-	text, err := m.o.Read(u.KeyFile)
+	text, err := m.opts.Read(u.KeyFile)
 	if err != nil {
 		return nil, fmt.Errorf("read acme.dns.rfc2136.key_file: %w", err)
 	}

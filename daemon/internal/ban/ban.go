@@ -53,7 +53,7 @@ type Options struct {
 
 // Controller connects the bans with the disk and the cluster.
 type Controller struct {
-	o       Options
+	opts    Options
 	shares  shares
 	current atomic.Pointer[State]
 	unsaved atomic.Pointer[error]
@@ -80,7 +80,7 @@ type State struct {
 
 // New reads the saved bans, and returns a warning if they are damaged.
 func New(o Options) (c *Controller, warning string) {
-	c = &Controller{o: o, shares: defaultShares, wake: make(chan struct{}, 1), table: table{}, recent: map[key]time.Time{}, rules: rules{active: sample{}}}
+	c = &Controller{opts: o, shares: defaultShares, wake: make(chan struct{}, 1), table: table{}, recent: map[key]time.Time{}, rules: rules{active: sample{}}}
 	var saved []entry
 	warning = o.DataDir.Load(savedFile, &saved)
 	if warning != "" {
@@ -145,10 +145,10 @@ func (c *Controller) command(decide func(now int64) ([]entry, error)) (Change, e
 func (c *Controller) create(decide func(now int64) ([]entry, error)) ([]entry, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.o.Now()
+	now := c.opts.Now()
 	entries, err := decide(now.UnixMilli())
 	for i, e := range entries {
-		e.Node = c.o.Node
+		e.Node = c.opts.Node
 		entries[i], c.recent[e.key] = c.table.successor(e), now
 	}
 	c.mergeLocked(entries, now.UnixMilli())
@@ -165,7 +165,7 @@ func (c *Controller) Accept(change Change) error {
 	c.save()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.o.Now()
+	now := c.opts.Now()
 	for _, e := range entries {
 		switch is := c.table[e.key].Until > now.UnixMilli(); {
 		case is == (e.Until != 0):
@@ -182,7 +182,7 @@ func (c *Controller) Accept(change Change) error {
 func (c *Controller) merge(entries []entry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mergeLocked(entries, c.o.Now().UnixMilli())
+	c.mergeLocked(entries, c.opts.Now().UnixMilli())
 }
 
 func (c *Controller) mergeLocked(entries []entry, now int64) {
@@ -192,7 +192,7 @@ func (c *Controller) mergeLocked(entries []entry, now int64) {
 	}
 	if s := c.derive(now); s.next != old.next || !slices.Equal(s.entries, old.entries) { // trim may undo the merge
 		c.current.Store(s)
-		c.o.Changed()
+		c.opts.Changed()
 		c.Wake()
 	}
 }
@@ -269,12 +269,12 @@ func (c *Controller) save() {
 	if s == c.saved {
 		return
 	}
-	err := c.o.DataDir.Save(savedFile, s.entries)
+	err := c.opts.DataDir.Save(savedFile, s.entries)
 	if err == nil {
 		c.saved = s
 	}
 	if old := c.unsaved.Swap(&err); err != nil || old != nil && *old != nil {
-		c.o.Changed()
+		c.opts.Changed()
 	}
 }
 

@@ -43,11 +43,11 @@ type exchangeState struct {
 
 // exchange merges the entries of the other nodes, and publishes those that they may need.
 func (c *Controller) exchange() {
-	if c.o.Cluster == nil {
+	if c.opts.Cluster == nil {
 		c.merge(nil)
 		return
 	}
-	recent, tables := recentTopic.ReadCached(c.o.Cluster, &c.recentCache), tableTopic.ReadCached(c.o.Cluster, &c.tableCache)
+	recent, tables := recentTopic.ReadCached(c.opts.Cluster, &c.recentCache), tableTopic.ReadCached(c.opts.Cluster, &c.tableCache)
 	var received []entry
 	for _, m := range slices.Concat(recent, tables) {
 		if m.Changed {
@@ -61,10 +61,10 @@ func (c *Controller) exchange() {
 		keepers := c.keepers()
 		tables = slices.DeleteFunc(tables, func(m gossip.Message[[]entry]) bool { return !slices.Contains(keepers, m.Member) })
 		c.compare(s, slices.Concat(recent, tables))
-		err = errors.Join(err, c.publishTable(s, slices.Contains(keepers, c.o.Node)))
+		err = errors.Join(err, c.publishTable(s, slices.Contains(keepers, c.opts.Node)))
 	}
 	if err != nil {
-		c.o.Log.Error("send the bans to the other nodes", "err", err)
+		c.opts.Log.Error("send the bans to the other nodes", "err", err)
 	}
 }
 
@@ -75,16 +75,16 @@ func (c *Controller) publishRecent() error {
 	}
 	c.publishedRecent = entries
 	if entries == nil {
-		return recentTopic.Withdraw(c.o.Cluster)
+		return recentTopic.Withdraw(c.opts.Cluster)
 	}
-	return recentTopic.Publish(c.o.Cluster, entries)
+	return recentTopic.Publish(c.opts.Cluster, entries)
 }
 
 // recentCommands returns the entries that this process has created within recentTime.
 func (c *Controller) recentCommands() (all []entry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.o.Now()
+	now := c.opts.Now()
 	maps.DeleteFunc(c.recent, func(k key, at time.Time) bool { return now.Sub(at) >= recentTime || c.table[k].Kept == 0 })
 	for _, k := range slices.SortedFunc(maps.Keys(c.recent), compareKeys) {
 		all = append(all, c.table[k])
@@ -93,8 +93,8 @@ func (c *Controller) recentCommands() (all []entry) {
 }
 
 func (c *Controller) keepers() []string {
-	names := []string{c.o.Node}
-	for _, p := range c.o.Cluster.Roster() {
+	names := []string{c.opts.Node}
+	for _, p := range c.opts.Cluster.Roster() {
 		if !p.Self && p.State == api.PeerAlive {
 			names = append(names, p.Name)
 		}
@@ -121,20 +121,20 @@ func (c *Controller) compare(s *State, values []gossip.Message[[]entry]) {
 	if !slices.ContainsFunc(s.entries, func(e entry) bool { return !offered.has(e) }) {
 		c.lackedSince = time.Time{}
 	} else if c.lackedSince.IsZero() {
-		c.lackedSince = c.o.Now()
+		c.lackedSince = c.opts.Now()
 	}
 }
 
 func (c *Controller) publishTable(s *State, isKeeper bool) error {
-	now := c.o.Now()
+	now := c.opts.Now()
 	lacked := !c.lackedSince.IsZero() && (c.published != nil || now.Sub(c.lackedSince) >= patience)
 	switch {
 	case len(s.entries) == 0 || !isKeeper && !lacked:
 		c.published = nil
-		return tableTopic.Withdraw(c.o.Cluster)
+		return tableTopic.Withdraw(c.opts.Cluster)
 	case c.published == s || c.published != nil && now.Sub(c.publishedAt) < tableEvery:
 		return nil
 	}
 	c.published, c.publishedAt = s, now
-	return tableTopic.Publish(c.o.Cluster, s.entries)
+	return tableTopic.Publish(c.opts.Cluster, s.entries)
 }

@@ -71,7 +71,7 @@ func (c *Controller) SetRules(settings *config.ProtectSettings) {
 		if s := c.derive(now); !slices.Equal(s.Bans, c.State().Bans) {
 			c.current.Store(s)
 		}
-		return c.removals(now, func(e entry) bool { return e.Node == c.o.Node && c.rules.disowns(e) }), nil
+		return c.removals(now, func(e entry) bool { return e.Node == c.opts.Node && c.rules.disowns(e) }), nil
 	})
 }
 
@@ -164,7 +164,7 @@ func (c *Controller) shareHit(r *rule, samples [][]netip.Prefix, now int64) (sha
 func (c *Controller) stop(r *rule, share float64, now int64) {
 	if r.stoppedUntil <= now {
 		r.percent = int(100 * share)
-		c.o.Changed()
+		c.opts.Changed()
 		c.Wake()
 	}
 	r.stoppedUntil, r.offenders = now+stopTime.Milliseconds(), nil
@@ -197,11 +197,11 @@ func (c *Controller) resumeRules() (anyStopped bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range c.rules.byName {
-		if r.stoppedUntil > c.o.Now().UnixMilli() {
+		if r.stoppedUntil > c.opts.Now().UnixMilli() {
 			anyStopped = true
 		} else if r.stoppedUntil != 0 {
 			r.stoppedUntil = 0
-			c.o.Changed()
+			c.opts.Changed()
 		}
 	}
 	return anyStopped
@@ -211,7 +211,7 @@ func (c *Controller) stoppedRules() (all []api.Problem) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(c.rules.byName)) {
-		if r := c.rules.byName[name]; r.stoppedUntil > c.o.Now().UnixMilli() {
+		if r := c.rules.byName[name]; r.stoppedUntil > c.opts.Now().UnixMilli() {
 			all = append(all, api.Problem{
 				Subject: "protect",
 				Text:    fmt.Sprintf("the ban rule %s has stopped and lifted its recent bans, because %d %% of the active clients got %s", name, r.percent, r.reason),

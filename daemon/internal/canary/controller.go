@@ -56,7 +56,7 @@ type View struct {
 // Controller connects a Set with workers, disk and cluster. It runs outside the loop of the node,
 // because it waits for the workers and the disk. Its methods may be called concurrently.
 type Controller struct {
-	o       Options
+	opts    Options
 	started time.Time
 	wake    chan struct{}
 	current atomic.Pointer[State]
@@ -74,7 +74,7 @@ type State struct {
 // NewController reads the saved canaries, so that the first workers have their shares. If the file
 // is damaged, it returns a warning.
 func NewController(first *config.Config, o Options) (c *Controller, warning string) {
-	c = &Controller{o: o, started: o.Now(), wake: make(chan struct{}, 1)}
+	c = &Controller{opts: o, started: o.Now(), wake: make(chan struct{}, 1)}
 	warning = o.DataDir.Load(canariesFile, &c.set)
 	if warning != "" {
 		warning += "; canaries restart from their first step, unless another node has their state"
@@ -90,7 +90,7 @@ func (c *Controller) CatchUp() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, decisions := range c.peerDecisions() {
-		c.set.Merge(decisions, c.o.Now())
+		c.set.Merge(decisions, c.opts.Now())
 	}
 	c.current.Store(&State{Snapshot: c.set.Snapshot()})
 }
@@ -122,7 +122,7 @@ func (c *Controller) Run(ctx context.Context) {
 			next = pace.After(judgeEvery)
 			c.Update(c.judge)
 			ticks++
-			if ticks*countsPerTick >= c.o.View().Nodes {
+			if ticks*countsPerTick >= c.opts.View().Nodes {
 				ticks = 0
 				publish(c, countsTopic, c.current.Load().Counts)
 			}
@@ -135,36 +135,36 @@ func (c *Controller) Run(ctx context.Context) {
 func (c *Controller) Update(change func(*Set)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	view, peers := c.o.View(), c.peerDecisions()
+	view, peers := c.opts.View(), c.peerDecisions()
 	retaining := peers // unless the configuration is shared, a canary may be missing on this node only
 	if view.Shared {
 		retaining = nil
 	}
 	c.set.Retain(retaining)
-	c.set.Configure(view.Config.Canaries(), c.o.Now())
+	c.set.Configure(view.Config.Canaries(), c.opts.Now())
 	c.set.Retain(retaining) // the next process configures its canaries before it has met a peer
 	for _, decisions := range peers {
-		c.set.Merge(decisions, c.o.Now())
+		c.set.Merge(decisions, c.opts.Now())
 	}
 	change(&c.set)
 	old, next := c.current.Load(), c.set.Snapshot()
 	c.current.Store(&State{next, old.Unsaved})
 	if !maps.Equal(old.Shares, next.Shares) || !maps.EqualFunc(old.Decisions, next.Decisions, Decision.equal) {
-		c.o.Changed()
+		c.opts.Changed()
 		publish(c, decisionsTopic, next.Decisions)
 	}
 	if _, uncounted := c.set.Comparing(); uncounted {
-		c.set.Count(c.o.Outcomes())
+		c.set.Count(c.opts.Outcomes())
 	}
 	events, changed := c.set.TakeChanges()
 	for _, e := range events {
-		c.o.Event(e)
+		c.opts.Event(e)
 	}
 	if changed || old.Unsaved != nil {
-		err := c.o.DataDir.Save(canariesFile, &c.set)
+		err := c.opts.DataDir.Save(canariesFile, &c.set)
 		c.current.Store(&State{next, err})
 		if (err == nil) != (old.Unsaved == nil) {
-			c.o.Changed()
+			c.opts.Changed()
 		}
 	}
 }
@@ -173,13 +173,13 @@ func (c *Controller) judge(set *Set) {
 	if some, _ := set.Comparing(); !some {
 		return
 	}
-	set.Count(c.o.Outcomes())
-	s := c.o.View()
-	o := Observed{Now: c.o.Now(), Self: c.o.Node, Backends: s.usableBackends}
-	if c.o.Cluster != nil {
+	set.Count(c.opts.Outcomes())
+	s := c.opts.View()
+	o := Observed{Now: c.opts.Now(), Self: c.opts.Node, Backends: s.usableBackends}
+	if c.opts.Cluster != nil {
 		o.Joining = o.Now.Sub(c.started) < joinTime
-		for _, r := range countsTopic.Read(c.o.Cluster) {
-			if r.Member != c.o.Node {
+		for _, r := range countsTopic.Read(c.opts.Cluster) {
+			if r.Member != c.opts.Node {
 				o.Peers = append(o.Peers, Peer{Name: r.Member, Alive: r.Alive, Counts: r.Value})
 			}
 		}
@@ -206,12 +206,12 @@ func (s View) usableBackends(pool string) (usable, down int) {
 
 // peerDecisions returns the decisions of the other live nodes, by their names.
 func (c *Controller) peerDecisions() map[string]map[string]Decision {
-	if c.o.Cluster == nil {
+	if c.opts.Cluster == nil {
 		return nil
 	}
 	all := map[string]map[string]Decision{}
-	for _, r := range decisionsTopic.Read(c.o.Cluster) {
-		if r.Alive && r.Member != c.o.Node {
+	for _, r := range decisionsTopic.Read(c.opts.Cluster) {
+		if r.Alive && r.Member != c.opts.Node {
 			all[r.Member] = r.Value
 		}
 	}
@@ -220,17 +220,17 @@ func (c *Controller) peerDecisions() map[string]map[string]Decision {
 
 // publish replaces a gossip record. A node without canaries has none.
 func publish[T any](c *Controller, topic gossip.Topic[map[string]T], byID map[string]T) {
-	if c.o.Cluster == nil {
+	if c.opts.Cluster == nil {
 		return
 	}
 	var err error
 	if len(byID) == 0 {
-		err = topic.Withdraw(c.o.Cluster)
+		err = topic.Withdraw(c.opts.Cluster)
 	} else {
-		err = topic.Publish(c.o.Cluster, byID)
+		err = topic.Publish(c.opts.Cluster, byID)
 	}
 	if err != nil {
-		c.o.Log.Error("send the state of the canaries to the other nodes", "err", err)
+		c.opts.Log.Error("send the state of the canaries to the other nodes", "err", err)
 	}
 }
 

@@ -43,8 +43,8 @@ type Owner string
 
 // The owners.
 const (
-	OwnedFile     Owner = "file"   // the configuration file, which also has the settings
-	OwnedDocument Owner = "shared" // data_dir, edited through the admin API
+	OwnedFile   Owner = "file"   // the configuration file, which also has the settings
+	OwnedShared Owner = "shared" // data_dir, edited through the admin API
 )
 
 // Record is a generation in the history.

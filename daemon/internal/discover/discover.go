@@ -121,15 +121,15 @@ type Options struct {
 
 // Set watches sources. New makes one, and Close ends it.
 type Set struct {
-	note     func(lb.Event)
-	open     func(config.Discovery) Source
-	funcs    map[string]public.DiscoverFunc
-	ctx      context.Context
-	cancel   context.CancelFunc
-	running  sync.WaitGroup
-	places   chan struct{} // semaphore for running lookups
-	watching chan struct{} // semaphore for Watchers that are waiting for changes
-	changed  chan struct{}
+	note          func(lb.Event)
+	open          func(config.Discovery) Source
+	funcs         map[string]public.DiscoverFunc
+	ctx           context.Context
+	cancel        context.CancelFunc
+	running       sync.WaitGroup
+	lookupPermits chan struct{} // semaphore for running lookups
+	watching      chan struct{} // semaphore for Watchers that are waiting for changes
+	changed       chan struct{}
 
 	mu       sync.Mutex // guards the fields below, and those of every watch
 	watches  map[string]*watch
@@ -145,19 +145,19 @@ type watch struct {
 	stop    context.CancelFunc
 	asked   chan struct{} // closed after the first lookup
 
-	last     []config.Backend // sorted; the last good answer
-	answered time.Time        // when the last good answer arrived; zero if none has in this process
-	skipped  int              // number of unusable entries in that answer
-	reasons  string           // the errors for the first maxReasons of them
-	err      error            // nil if the last lookup succeeded
-	failing  time.Time        // when the current run of failures began
-	missing  bool             // see api.SourceStatus
-	absent   time.Time        // when the current run of "no such address" responses began
-	gone     bool             // see api.SourceStatus
-	fails    int              // consecutive failures
-	cut      int              // consecutive times that Watch failed before reporting any backends
-	asks     uint64
-	failures uint64
+	last          []config.Backend // sorted; the last good answer
+	answered      time.Time        // when the last good answer arrived; zero if none has in this process
+	skipped       int              // number of unusable entries in that answer
+	reasons       string           // the errors for the first maxReasons of them
+	err           error            // nil if the last lookup succeeded
+	failing       time.Time        // when the current run of failures began
+	missing       bool             // see api.SourceStatus
+	absent        time.Time        // when the current run of "no such address" responses began
+	gone          bool             // see api.SourceStatus
+	fails         int              // consecutive failures
+	watchFailures int              // consecutive times that Watch failed before reporting any backends
+	asks          uint64
+	failures      uint64
 }
 
 // New returns a Set without sources.
@@ -169,7 +169,7 @@ func New(o Options) *Set {
 		o.Open = Open
 	}
 	s := &Set{note: o.Note, open: o.Open, funcs: o.Funcs, changed: make(chan struct{}, 1), watches: map[string]*watch{}}
-	s.places, s.watching = make(chan struct{}, atOnce), make(chan struct{}, maxWatching)
+	s.lookupPermits, s.watching = make(chan struct{}, atOnce), make(chan struct{}, maxWatching)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -342,7 +342,7 @@ func (s *Set) await(ctx context.Context, w *watch, source Watcher, pause time.Du
 	defer cancel()
 	err := source.Watch(ctx, func(answer Answer) {
 		s.mu.Lock()
-		w.cut = 0
+		w.watchFailures = 0
 		s.mu.Unlock()
 		s.learn(w, answer, nil)
 	})
@@ -357,8 +357,8 @@ func (s *Set) await(ctx context.Context, w *watch, source Watcher, pause time.Du
 func (s *Set) interrupted(w *watch, err error) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	w.cut++
-	if w.cut > 1 {
+	w.watchFailures++
+	if w.watchFailures > 1 {
 		return s.failed(w, fmt.Errorf("wait for changes: %w", err))
 	}
 	return backOff + rand.N(backOff)
@@ -366,8 +366,8 @@ func (s *Set) interrupted(w *watch, err error) time.Duration {
 
 func (s *Set) ask(ctx context.Context, w *watch) (Answer, error) {
 	select {
-	case s.places <- struct{}{}:
-		defer func() { <-s.places }()
+	case s.lookupPermits <- struct{}{}:
+		defer func() { <-s.lookupPermits }()
 	case <-ctx.Done():
 		return Answer{}, ctx.Err()
 	}
@@ -397,7 +397,7 @@ func (s *Set) learn(w *watch, answer Answer, err error) time.Duration {
 	found := tidy(answer.Backends)
 	differs := !slices.Equal(found, w.last)
 	w.last, w.answered, w.absent, w.gone = found, time.Now(), time.Time{}, false
-	mended := w.err != nil && w.cut < 2
+	mended := w.err != nil && w.watchFailures < 2
 	if mended {
 		w.err, w.failing, w.fails = nil, time.Time{}, 0
 		s.note(lb.Event{Kind: "discovery.recovered", Subject: w.name})

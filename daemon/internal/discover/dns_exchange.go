@@ -13,8 +13,8 @@ import (
 // udpSize is the EDNS buffer size, chosen so that no network fragments the message.
 const udpSize = 1232
 
-// errCut reports a truncated UDP response.
-var errCut = errors.New("the response over UDP is truncated")
+// errTruncated reports a truncated UDP response.
+var errTruncated = errors.New("the response over UDP is truncated")
 
 // exchange queries one server over UDP, and over TCP if the response may lack records. It repeats the
 // query without EDNS if the server does not support that.
@@ -27,9 +27,9 @@ func exchange(ctx context.Context, server, full string, kind uint16) (*dns.Msg, 
 		reply, size, err = overUDP(ctx, server, question)
 	}
 	switch {
-	case errors.Is(err, errCut):
+	case errors.Is(err, errTruncated):
 		if reply, err = overTCP(ctx, server, question); err != nil {
-			return nil, fmt.Errorf("%w, and TCP fails: %w", errCut, err)
+			return nil, fmt.Errorf("%w, and TCP fails: %w", errTruncated, err)
 		}
 	case err == nil && isNearlyFull(reply, size):
 		if whole, err := overTCP(ctx, server, question); err == nil && whole.Rcode == dns.RcodeSuccess {
@@ -75,7 +75,7 @@ func overUDP(ctx context.Context, server string, question *dns.Msg) (*dns.Msg, i
 		}
 		reply := new(dns.Msg)
 		if reply.Unpack(raw) != nil || reply.Truncated || len(reply.Answer) < int(h.Ancount) || len(reply.Extra) < int(h.Arcount) {
-			return nil, 0, errCut
+			return nil, 0, errTruncated
 		}
 		return reply, len(raw), checkQuestion(reply, question)
 	}

@@ -96,7 +96,7 @@ func (s *records) locate(ctx context.Context, r *resolver, targets []*target, ex
 	for _, t := range targets {
 		h := cmp.Or(s.hosts[t.Target], known[t.Target], &host{name: t.Target})
 		s.hosts[t.Target] = h
-		t.addresses, t.good = came(extra, t.Target)
+		t.addresses, t.good = additionalAddresses(extra, t.Target)
 		if t.addresses != nil {
 			h.remember(t.addresses)
 			continue
@@ -117,8 +117,8 @@ func (s *records) locate(ctx context.Context, r *resolver, targets []*target, ex
 	asking.Wait()
 }
 
-// came returns the addresses that a response's additional records give for name, and their TTL.
-func came(extra []dns.RR, name string) ([]netip.Addr, time.Duration) {
+// additionalAddresses returns the addresses that a response's additional records give for name, and their TTL.
+func additionalAddresses(extra []dns.RR, name string) ([]netip.Addr, time.Duration) {
 	var all []netip.Addr
 	good := latest
 	for _, rr := range extra {

@@ -34,8 +34,8 @@ type saved struct {
 
 // fingerprints identifies the node's cluster, by one digest of the cluster name with each cluster key.
 func (m *Manager) fingerprints() (all []string) {
-	for _, secret := range m.o.Cluster.StoreSecrets() {
-		all = append(all, fmt.Sprintf("%.8x", sha256.Sum256(append([]byte(m.o.ClusterName+" "), secret...))))
+	for _, secret := range m.opts.Cluster.StoreSecrets() {
+		all = append(all, fmt.Sprintf("%.8x", sha256.Sum256(append([]byte(m.opts.ClusterName+" "), secret...))))
 	}
 	return all
 }
@@ -52,13 +52,13 @@ func (m *Manager) noteMove() {
 // save writes m.saved to disk. After an error, each round retries.
 func (m *Manager) save() error {
 	m.saved.Keys = m.fingerprints()
-	err := datadir.Dir{Path: m.o.DataDir}.Save(savedFile, m.saved)
-	m.unsaved = err
+	err := datadir.Dir{Path: m.opts.DataDir}.Save(savedFile, m.saved)
+	m.saveErr = err
 	return err
 }
 
 // dir returns a directory below data_dir/store.
-func (m *Manager) dir(name string) string { return filepath.Join(m.o.DataDir, "store", name) }
+func (m *Manager) dir(name string) string { return filepath.Join(m.opts.DataDir, "store", name) }
 
 // retire moves a replaced store's data aside for diagnosis. It is kept until the next store is replaced.
 func (m *Manager) retire(old identity) {

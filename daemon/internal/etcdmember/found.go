@@ -31,7 +31,7 @@ func (m *Manager) Create(ctx context.Context) error {
 			return errExists
 		}
 		return m.claimed(ctx, identity{Incarnation: 1}, errExists, func(id identity) error {
-			return m.found(ctx, id, "", nil)
+			return m.createStore(ctx, id, "", nil)
 		})
 	})
 }
@@ -82,20 +82,20 @@ func (m *Manager) mayRecover() error {
 
 func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source string, err error) {
 	if m.saved.Roster.votes(m.saved.Member) {
-		err := m.found(ctx, id, m.dir(m.saved.Store.name()), nil)
+		err := m.createStore(ctx, id, m.dir(m.saved.Store.name()), nil)
 		if err == nil || ctx.Err() != nil {
 			return "the data of this node's voter", err
 		}
-		m.o.Log.Warn("the data of the local voter is unusable", "err", err)
+		m.opts.Log.Warn("the data of the local voter is unusable", "err", err)
 	}
 	for _, path := range slices.Backward(m.backups()) {
 		entries, err := readBackup(path)
 		if err == nil {
-			return "the backup " + path, m.found(ctx, id, "", entries)
+			return "the backup " + path, m.createStore(ctx, id, "", entries)
 		}
-		m.o.Log.Warn("a backup of the store is unusable", "err", err)
+		m.opts.Log.Warn("a backup of the store is unusable", "err", err)
 	}
-	return "the configuration that the nodes run", m.found(ctx, id, "", nil)
+	return "the configuration that the nodes run", m.createStore(ctx, id, "", nil)
 }
 
 // claimed announces that this node is about to create a store, and then calls found. If another node gets there first,
@@ -122,7 +122,7 @@ func (m *Manager) claimed(ctx context.Context, id identity, lost error, found fu
 		for _, p := range m.peers {
 			rival = rival || p.alive && p.Claim.exists() && precedence(p.Claim, id) > 0
 		}
-		if !m.o.Cluster.Synced() {
+		if !m.opts.Cluster.Synced() {
 			since = time.Now()
 		} else if !rival && time.Since(since) >= claimFor {
 			return found(id)
@@ -133,9 +133,9 @@ func (m *Manager) claimed(ctx context.Context, id identity, lost error, found fu
 	}
 }
 
-// found creates a store from a copy of the member directory from, or else from entries. The node stays in the old store
+// createStore creates a store from a copy of the member directory from, or else from entries. The node stays in the old store
 // until the new one is complete, so a failure or a crash changes nothing.
-func (m *Manager) found(ctx context.Context, id identity, from string, entries []entry) (err error) {
+func (m *Manager) createStore(ctx context.Context, id identity, from string, entries []entry) (err error) {
 	m.stopProcess()
 	dir, mode := m.dir(id.name()), "create"
 	defer func() {
@@ -168,7 +168,7 @@ func (m *Manager) found(ctx context.Context, id identity, from string, entries [
 
 // bootstrap starts the first member of a store, and fills it.
 func (m *Manager) bootstrap(ctx context.Context, id identity, mode string, entries []entry) (roster, error) {
-	credentials, err := newCredentials(id, m.o.Cluster.StoreSecrets())
+	credentials, err := newCredentials(id, m.opts.Cluster.StoreSecrets())
 	if err != nil {
 		return roster{}, err
 	}
@@ -186,7 +186,7 @@ func (m *Manager) bootstrap(ctx context.Context, id identity, mode string, entri
 		case err == nil && len(r.Members) == 1:
 			return r, nil
 		case m.process.gone():
-			return r, fmt.Errorf("%s exited: %s", binaryName, lastWords(m.o.RunDir))
+			return r, fmt.Errorf("%s exited: %s", binaryName, lastWords(m.opts.RunDir))
 		case sleep(ctx, hurryEvery) != nil:
 			return r, errors.Join(err, ctx.Err())
 		}

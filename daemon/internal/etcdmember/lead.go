@@ -90,7 +90,7 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 		if b.Learner && time.Since(m.lastWorked[b]) >= replaceAfter {
 			maps.DeleteFunc(m.barred, func(_ string, until time.Time) bool { return time.Now().After(until) })
 			m.barred[b.Node] = time.Now().Add(barFor)
-			m.o.Log.Warn("a learner of the store did not catch up: open its TCP ports", "node", b.Node,
+			m.opts.Log.Warn("a learner of the store did not catch up: open its TCP ports", "node", b.Node,
 				"ports", fmt.Sprint(b.Address.Port()+clientOffset, b.Address.Port()+peerOffset))
 		}
 		_, err = m.own.MemberRemove(ctx, b.ID)

@@ -17,7 +17,7 @@ import (
 func TestTheBackupsOfTheLastDayAreKept(t *testing.T) {
 	c := golden.Must(clientv3.NewFromURL(etcdtest.Start(t)))
 	defer c.Close()
-	m := &Manager{o: Options{DataDir: t.TempDir()}}
+	m := &Manager{opts: Options{DataDir: t.TempDir()}}
 	must(t, os.MkdirAll(m.dir("backups"), 0o700))
 	for hours := 1; hours <= 24; hours++ {
 		at := time.Now().Add(-time.Duration(hours) * time.Hour)

@@ -65,7 +65,7 @@ type Options struct {
 
 // Manager connects a node to the embedded store, and runs its member.
 type Manager struct {
-	o        Options
+	opts     Options
 	address  netip.AddrPort // this node's gossip address
 	opened   time.Time
 	changed  chan struct{}
@@ -76,7 +76,7 @@ type Manager struct {
 
 	// Owned by Run.
 	saved    saved
-	unsaved  error // the error from the last save, or nil
+	saveErr  error // the error from the last save, or nil
 	claim    identity
 	stopped  bool // Stop was called, so no member may start again
 	peers    map[string]peer
@@ -121,7 +121,7 @@ var errNotProbed = errors.New("no voter has responded yet")
 // Open reads the saved state. Client is usable as soon as Open returns, and Run does the rest.
 func Open(o Options) *Manager {
 	m := &Manager{
-		o: o, address: o.Cluster.Address(), opened: time.Now(), changed: make(chan struct{}, 1),
+		opts: o, address: o.Cluster.Address(), opened: time.Now(), changed: make(chan struct{}, 1),
 		requests: make(chan func(context.Context)), ended: make(chan struct{}),
 		failures: map[string]string{}, barred: map[string]time.Time{},
 	}
@@ -132,7 +132,7 @@ func Open(o Options) *Manager {
 	m.noteMove()
 	m.noQuorum = errNotProbed
 	m.connect()
-	m.show()
+	m.publishView()
 	return m
 }
 
@@ -152,7 +152,7 @@ func (m *Manager) Status() api.StoreStatus {
 	v := m.view.Load()
 	s := v.status
 	if !s.Quorum && len(s.Members) > 0 {
-		s.Lost = v.lostQuorum(m.o.Cluster.Peers(), time.Now())
+		s.Lost = v.lostQuorum(m.opts.Cluster.Peers(), time.Now())
 	}
 	return s
 }
@@ -213,7 +213,7 @@ func (m *Manager) round(ctx context.Context) (hurry bool) {
 	m.connect()
 	m.tend()
 	m.publish()
-	m.show()
+	m.publishView()
 	if m.shared == nil {
 		return false
 	}
@@ -225,7 +225,7 @@ func (m *Manager) round(ctx context.Context) (hurry bool) {
 	m.publish()
 	hurry = m.lead(ctx)
 	m.connect()
-	m.show()
+	m.publishView()
 	return hurry || m.process != nil && !m.serving && time.Since(m.process.since) < 10*time.Second
 }
 
@@ -256,7 +256,7 @@ func (m *Manager) learn() {
 		}
 	}
 	m.accept(newest)
-	if m.unsaved != nil || known.exists() && !slices.Equal(m.saved.Keys, m.fingerprints()) {
+	if m.saveErr != nil || known.exists() && !slices.Equal(m.saved.Keys, m.fingerprints()) {
 		m.report("save the state of the store", m.save())
 	}
 }
@@ -267,7 +267,7 @@ func (m *Manager) connect() {
 		return
 	}
 	var err error
-	secrets, endpoints := m.o.Cluster.StoreSecrets(), m.endpoints()
+	secrets, endpoints := m.opts.Cluster.StoreSecrets(), m.endpoints()
 	if m.credentials.name != m.saved.Store.name() || !reflect.DeepEqual(secrets, m.secrets) {
 		m.connection = connection{secrets: secrets, noQuorum: errNotProbed} // show closes the old clients
 		m.credentials, err = newCredentials(m.saved.Store, secrets)
@@ -297,7 +297,7 @@ func (m *Manager) endpoints() []string {
 	for _, v := range m.saved.Roster.voters() {
 		r := m.nodeOf(v)
 		all = append(all, clientURL(cmp.Or(r.Address, v.Address)))
-		if r.Serving && v.Node != m.o.Node {
+		if r.Serving && v.Node != m.opts.Node {
 			working = append(working, clientURL(r.Address))
 		}
 	}
@@ -354,8 +354,8 @@ func (m *Manager) votersWork() bool {
 	return len(filter(voters, func(v member) bool { return m.nodeOf(v).Serving })) > len(voters)/2
 }
 
-// show publishes a new view for other goroutines, and closes any clients that are no longer used.
-func (m *Manager) show() {
+// publishView publishes a new view for other goroutines, and closes any clients that are no longer used.
+func (m *Manager) publishView() {
 	v := &view{shared: m.shared, own: m.own, voter: m.serving && m.own != nil, status: m.status(), opened: m.opened}
 	running, _ := v.status.Voters()
 	if running > m.runningVoters || m.noQuorum == errNotProbed {
@@ -504,7 +504,7 @@ func (m *Manager) do(ctx context.Context, f func(context.Context) error) error {
 }
 
 func (m *Manager) note(kind, format string, args ...any) {
-	m.o.Note(lb.Event{Time: time.Now(), Kind: kind, Subject: m.o.Node, Detail: fmt.Sprintf(format, args...)})
+	m.opts.Note(lb.Event{Time: time.Now(), Kind: kind, Subject: m.opts.Node, Detail: fmt.Sprintf(format, args...)})
 }
 
 // report logs the error from an operation that is repeated every round, but only when the error changes.
@@ -513,7 +513,7 @@ func (m *Manager) report(operation string, err error) {
 		delete(m.failures, operation)
 	} else if m.failures[operation] != err.Error() {
 		m.failures[operation] = err.Error()
-		m.o.Log.Warn(operation, "err", err)
+		m.opts.Log.Warn(operation, "err", err)
 	}
 }
 

@@ -64,7 +64,7 @@ func (m *Manager) discard(why string) {
 	m.stopProcess()
 	m.note("store.left", "this node is no longer a member: %s", why)
 	m.saved.Member = 0
-	full := checkSpace(m.o.DataDir, leaveSpace)
+	full := checkSpace(m.opts.DataDir, leaveSpace)
 	m.report("remove the data of the member", removeAll(m.dir(m.saved.Store.name())))
 	if m.crashes >= maxCrashes || full != nil {
 		m.failure = cmp.Or(full, m.failure)
@@ -81,10 +81,10 @@ func (m *Manager) tend() {
 	if m.process != nil && m.process.gone() {
 		crashed := m.process.crashed
 		m.stopProcess()
-		m.failed(fmt.Errorf("%s exited: %s", binaryName, lastWords(m.o.RunDir)), crashed)
+		m.failed(fmt.Errorf("%s exited: %s", binaryName, lastWords(m.opts.RunDir)), crashed)
 	}
 	if m.process == nil {
-		m.process = adopt(m.o.RunDir)
+		m.process = adopt(m.opts.RunDir)
 		m.worked = time.Now()
 	}
 	if m.saved.Member == 0 || m.stopped {
@@ -101,7 +101,7 @@ func (m *Manager) tend() {
 
 // inspect stops a process that hangs or is outdated.
 func (m *Manager) inspect() {
-	trimLog(m.o.RunDir)
+	trimLog(m.opts.RunDir)
 	if m.serving || m.noQuorum != nil || !m.saved.Roster.votes(m.saved.Member) {
 		m.worked = time.Now()
 	}
@@ -130,7 +130,7 @@ func (m *Manager) mayRestart() bool {
 		return true
 	}
 	for _, v := range m.saved.Roster.voters() {
-		if r := m.nodeOf(v); v.Node != m.o.Node && (r.Running && !r.Serving || r.Outdated && v.Node < m.o.Node) {
+		if r := m.nodeOf(v); v.Node != m.opts.Node && (r.Running && !r.Serving || r.Outdated && v.Node < m.opts.Node) {
 			return false
 		}
 	}
@@ -155,12 +155,12 @@ func (m *Manager) mayResume() bool {
 		return true
 	}
 	voters := m.saved.Roster.voters()
-	running := filter(voters, func(v member) bool { return v.Node != m.o.Node && m.nodeOf(v).Running })
-	silent := slices.ContainsFunc(m.o.Cluster.Peers(), func(p api.Peer) bool {
+	running := filter(voters, func(v member) bool { return v.Node != m.opts.Node && m.nodeOf(v).Running })
+	silent := slices.ContainsFunc(m.opts.Cluster.Peers(), func(p api.Peer) bool {
 		_, published := m.peers[p.Name]
 		return !p.Self && p.State == api.PeerAlive && !published
 	})
-	return !m.outdated.IsZero() || m.o.Cluster.Synced() && waited > listenFor && !silent && len(running) <= len(voters)/2
+	return !m.outdated.IsZero() || m.opts.Cluster.Synced() && waited > listenFor && !silent && len(running) <= len(voters)/2
 }
 
 func (m *Manager) resume() {
@@ -183,7 +183,7 @@ func (m *Manager) resume() {
 // invitation returns the roster's member for this node, if the node does not hold that member's data.
 func (m *Manager) invitation() (member, bool) {
 	for _, b := range m.saved.Roster.Members {
-		if b.ID != m.saved.Member && (b.Node == m.o.Node || b.Address == m.address) {
+		if b.ID != m.saved.Member && (b.Node == m.opts.Node || b.Address == m.address) {
 			return b, true
 		}
 	}
@@ -219,7 +219,7 @@ func (m *Manager) lost() uint64 {
 }
 
 func (m *Manager) leaving() bool {
-	return m.stopping.Load() || m.o.Draining() || m.saved.Member != 0 && checkSpace(m.o.DataDir, leaveSpace) != nil
+	return m.stopping.Load() || m.opts.Draining() || m.saved.Member != 0 && checkSpace(m.opts.DataDir, leaveSpace) != nil
 }
 
 // unfit returns the reason why this node cannot start a new member, or nil.
@@ -227,14 +227,14 @@ func (m *Manager) unfit() error {
 	if m.address.Port() > math.MaxUint16-peerOffset {
 		return fmt.Errorf("the store needs the ports up to %d, which follow the port of cluster.bind: choose a lower port there", peerOffset)
 	}
-	if err := checkSpace(m.o.DataDir, joinSpace); err != nil {
+	if err := checkSpace(m.opts.DataDir, joinSpace); err != nil {
 		return err
 	}
 	if time.Now().Before(m.notBefore) {
 		return m.failure
 	}
-	_, err := findBinary(m.o.BinaryDirs)
-	return cmp.Or(err, m.unsaved)
+	_, err := findBinary(m.opts.BinaryDirs)
+	return cmp.Or(err, m.saveErr)
 }
 
 // localFault returns what the operator should repair on this node.
@@ -242,7 +242,7 @@ func (m *Manager) localFault() error {
 	switch {
 	case m.saved.Member == 0 && m.lost() != 0 && m.noQuorum != nil:
 		return errors.New("this node has lost the data of its member, and can join again only while the store has a quorum")
-	case m.saved.Member == 0, checkSpace(m.o.DataDir, leaveSpace) != nil:
+	case m.saved.Member == 0, checkSpace(m.opts.DataDir, leaveSpace) != nil:
 		return m.unfit()
 	case !m.serving:
 		return m.failure
@@ -251,13 +251,13 @@ func (m *Manager) localFault() error {
 }
 
 func (m *Manager) startProcess(c credentials, args ...string) error {
-	program, err := findBinary(m.o.BinaryDirs)
+	program, err := findBinary(m.opts.BinaryDirs)
 	if err != nil {
 		return err
 	}
 	m.digest = digestOf(program)
-	args = append(args, "-name", m.o.Node, "-client", offset(m.address, clientOffset).String(), "-peer", offset(m.address, peerOffset).String())
-	m.process, err = launch{program: program, runDir: m.o.RunDir, dataDir: m.dir(c.name), tag: m.tag(c), credentials: c, args: args}.start()
+	args = append(args, "-name", m.opts.Node, "-client", offset(m.address, clientOffset).String(), "-peer", offset(m.address, peerOffset).String())
+	m.process, err = launch{program: program, runDir: m.opts.RunDir, dataDir: m.dir(c.name), tag: m.tag(c), credentials: c, args: args}.start()
 	m.worked, m.outdated = time.Now(), time.Time{}
 	return err
 }
@@ -274,7 +274,7 @@ func (m *Manager) stopProcess() {
 func (m *Manager) tag(c credentials) string {
 	if m.digest == "" && m.process != nil {
 		_, m.digest, _ = strings.Cut(m.process.tag, " ") // keep the running binary's digest if none is found on disk
-		if program, err := findBinary(m.o.BinaryDirs); err == nil {
+		if program, err := findBinary(m.opts.BinaryDirs); err == nil {
 			m.digest = digestOf(program)
 		}
 	}

@@ -109,7 +109,7 @@ func (m *Manager) support(store identity) support {
 	// change the choice.
 	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster, Serving: !m.hadQuorum.IsZero()}}
 	for name, p := range m.peers {
-		if p.alive && name != m.o.Node {
+		if p.alive && name != m.opts.Node {
 			all = append(all, p.record)
 		}
 	}
@@ -183,7 +183,7 @@ type peer struct {
 // receive reads the records of all nodes. It parses only those that have changed.
 func (m *Manager) receive() {
 	peers := make(map[string]peer, len(m.peers))
-	for _, r := range topic.ReadCached(m.o.Cluster, &m.received) {
+	for _, r := range topic.ReadCached(m.opts.Cluster, &m.received) {
 		peers[r.Member] = peer{r.Value, r.Alive}
 	}
 	m.peers = peers
@@ -200,7 +200,7 @@ func (m *Manager) nodeOf(b member) record {
 // publish gossips this node's record if it has changed. While there is no store, nodes publish no record.
 func (m *Manager) publish() {
 	if !m.saved.Store.exists() && !m.claim.exists() {
-		_ = topic.Withdraw(m.o.Cluster) // only a large record can fail
+		_ = topic.Withdraw(m.opts.Cluster) // only a large record can fail
 		return
 	}
 	r := record{
@@ -211,6 +211,6 @@ func (m *Manager) publish() {
 	if r.Member != 0 {
 		r.Roster = m.saved.Roster
 	}
-	m.report("publish the record of the store", topic.Publish(m.o.Cluster, r))
-	m.peers[m.o.Node] = peer{r, true}
+	m.report("publish the record of the store", topic.Publish(m.opts.Cluster, r))
+	m.peers[m.opts.Node] = peer{r, true}
 }

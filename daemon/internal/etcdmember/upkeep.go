@@ -43,7 +43,7 @@ func (m *Manager) runUpkeep(ctx context.Context) {
 			err := errors.Join(u.shrink(bounded, v.own, smallDatabase), m.backUp(bounded, v.own, &u))
 			cancel()
 			if err != nil && ctx.Err() == nil {
-				m.o.Log.Warn("maintain the store", "err", err)
+				m.opts.Log.Warn("maintain the store", "err", err)
 			}
 		}
 	}
@@ -88,7 +88,7 @@ func (m *Manager) backUp(ctx context.Context, c *clientv3.Client, u *upkeep) err
 			return nil
 		}
 	}
-	if checkSpace(m.o.DataDir, joinSpace) != nil {
+	if checkSpace(m.opts.DataDir, joinSpace) != nil {
 		return nil // the member needs the remaining space
 	}
 	path := filepath.Join(m.dir("backups"), time.Now().UTC().Format("20060102T150405Z")+".json.gz")

@@ -183,7 +183,7 @@ func readiness(s *node.Snapshot) error {
 		return errors.New("the first configuration is not applied yet")
 	case s.Drain.Draining:
 		return errors.New("draining")
-	case s.AwaitsDocument:
+	case s.AwaitsSharedConfig:
 		return errors.New("waiting for the shared configuration of the cluster")
 	case s.Readiness.Withdrawn:
 		return errors.New("withdrawn because of a fault that other nodes do not have")

@@ -28,8 +28,8 @@ func statusOf(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, p
 		VIPs: append([]steering.Reach{}, s.Reach...), Problems: append([]api.Problem{}, s.Problems...), Notes: s.Notes,
 	}
 	out.Services = servicesOf(s.Config, out.Pools, packets)
-	if !s.Document.IsZero() {
-		out.Document = s.Document.String()
+	if !s.SharedGeneration.IsZero() {
+		out.SharedGeneration = s.SharedGeneration.String()
 	}
 	out.Problems = append(out.Problems, backendProblems(s.Config, out.Pools, backends)...)
 	out.Problems = append(out.Problems, primaryProblems(s.Config, backends)...)
@@ -301,8 +301,8 @@ func addConfigStatus(n *admin.Node, s node.ConfigStatus) {
 		return
 	}
 	n.Generation = s.Runs.String()
-	if !s.Document.IsZero() {
-		n.Document = s.Document.String()
+	if !s.SharedGeneration.IsZero() {
+		n.SharedGeneration = s.SharedGeneration.String()
 	}
 	if s.Drift != nil {
 		n.Drift, n.InSync = s.Drift, false

@@ -10,8 +10,8 @@ import (
 func TestAddressesAreReadAtFirstAndAfterEventsOrErrors(t *testing.T) {
 	now, reads, changed := time.Unix(1000, 0), 0, make(chan struct{}, 1)
 	var failure error
-	n := &Node{o: Options{Now: func() time.Time { return now }, AddressesChanged: changed}}
-	n.o.Addresses = func() ([]netip.Addr, error) { reads++; return nil, failure }
+	n := &Node{opts: Options{Now: func() time.Time { return now }, AddressesChanged: changed}}
+	n.opts.Addresses = func() ([]netip.Addr, error) { reads++; return nil, failure }
 	for i, step := range []struct {
 		event   bool
 		failure error
@@ -21,7 +21,7 @@ func TestAddressesAreReadAtFirstAndAfterEventsOrErrors(t *testing.T) {
 		if step.event {
 			changed <- struct{}{}
 		}
-		n.addresses.refresh(n.o)
+		n.addresses.refresh(n.opts)
 		if reads != step.reads {
 			t.Errorf("step %d: %d reads, want %d", i, reads, step.reads)
 		}

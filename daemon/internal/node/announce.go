@@ -21,12 +21,12 @@ var neighboursTopic = gossip.Topic[plan.Neighbour]{Spec: gossip.Neighbours}
 // this node's entry comes directly from its Announcer.
 func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 	all := map[string]plan.Neighbour{}
-	if n.o.Cluster != nil {
-		all = gossip.ByMember(neighboursTopic.ReadCached(n.o.Cluster, &n.observed.neighbours))
+	if n.opts.Cluster != nil {
+		all = gossip.ByMember(neighboursTopic.ReadCached(n.opts.Cluster, &n.observed.neighbours))
 	}
 	own := plan.Neighbour{MACs: []string{}, VIPs: []netip.Addr{}, Claims: []steering.Claim{}}
-	if n.o.Announcer != nil {
-		r := n.o.Announcer.Report()
+	if n.opts.Announcer != nil {
+		r := n.opts.Announcer.Report()
 		for _, mac := range r.MACs {
 			own.MACs = append(own.MACs, mac)
 		}
@@ -43,19 +43,19 @@ func (n *Node) neighbours(vips []netip.Addr) map[string]plan.Neighbour {
 
 // announce tells the Announcer which VIPs to answer for, and publishes this node's state to its peers.
 func (n *Node) announce(d plan.Desired) {
-	if n.o.Cluster != nil && !reflect.DeepEqual(d.Neighbour, n.applied.Neighbour) {
-		if err := neighboursTopic.Publish(n.o.Cluster, d.Neighbour); err != nil {
+	if n.opts.Cluster != nil && !reflect.DeepEqual(d.Neighbour, n.applied.Neighbour) {
+		if err := neighboursTopic.Publish(n.opts.Cluster, d.Neighbour); err != nil {
 			n.log.Warn("publish the VIPs that this node replies for", "err", err)
 		}
 	}
-	if n.o.Announcer != nil && !reflect.DeepEqual(d.Assignment, n.applied.Assignment) {
-		n.o.Announcer.Assign(d.Assignment)
+	if n.opts.Announcer != nil && !reflect.DeepEqual(d.Assignment, n.applied.Assignment) {
+		n.opts.Announcer.Assign(d.Assignment)
 	}
 }
 
 // tickLinks reports whether a link of the Announcer failed or recovered.
 func (n *Node) tickLinks() bool {
-	return n.o.Announcer != nil && n.o.Announcer.Report().Down != n.applied.Neighbour.Down
+	return n.opts.Announcer != nil && n.opts.Announcer.Report().Down != n.applied.Neighbour.Down
 }
 
 // reachProblems reports each VIP that a host outside the cluster also uses.

@@ -150,7 +150,7 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 // force. Called by run.
 func (n *Node) followBackendOverrides() {
 	if n.running.trial == nil { // an unconfirmed removal may be reverted, so it must not end an override
-		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedDocument)
+		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedShared)
 	}
 	n.overrides.Backends = n.overridesInForce()
 	n.updateBackendDrains()

@@ -68,7 +68,7 @@ func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api
 	if err != nil || a.DryRun {
 		return err
 	}
-	n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.o.Now()) })
+	n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.opts.Now()) })
 	receipt, err := n.backends.Restore(from.Backends, a.By)
 	if err != nil {
 		return n.unsavedOverride(err)

@@ -45,7 +45,7 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 	if c.Remove {
 		change, err = n.removeBan(network, a.By)
 	} else {
-		result.Until = n.o.Now().Add(lasts).UTC().Truncate(time.Millisecond)
+		result.Until = n.opts.Now().Add(lasts).UTC().Truncate(time.Millisecond)
 		change, err = n.addBan(&result, c.Reason, a.By)
 	}
 	if err != nil {
@@ -76,7 +76,7 @@ func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 		return nil, fail(Busy, "ban networks instead of single addresses, or put long lists into a file of protect.block", "%v", err)
 	}
 	r.Except = slices.DeleteFunc(slices.Clone(s.Config.Protect.Allow), func(p netip.Prefix) bool { return !p.Overlaps(r.Network) })
-	detail := fmt.Sprintf("until %s by %s", clock(r.Until), by)
+	detail := fmt.Sprintf("until %s by %s", formatTime(r.Until), by)
 	if reason != "" {
 		detail += ": " + reason
 	}
@@ -109,8 +109,8 @@ type banRequest struct {
 func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	peers := []api.Peer{{Self: true, State: api.PeerAlive}}
 	peers[0].Name = n.booted.Node.Name
-	if n.o.Calls != nil {
-		peers = append(peers, slices.DeleteFunc(n.o.Cluster.Roster(), func(p api.Peer) bool { return p.Self || p.State == api.PeerLeft })...)
+	if n.opts.Calls != nil {
+		peers = append(peers, slices.DeleteFunc(n.opts.Cluster.Roster(), func(p api.Peer) bool { return p.Self || p.State == api.PeerLeft })...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*overrideTimeout)
 	defer cancel()
@@ -130,7 +130,7 @@ func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 			if p.Self {
 				err = n.enforceBan(ctx, r)
 			} else {
-				_, err = n.o.Calls.Call(ctx, p.Name, banTopic, request)
+				_, err = n.opts.Calls.Call(ctx, p.Name, banTopic, request)
 			}
 			if err != nil {
 				all[i].State, all[i].Detail = api.BanFailed, strings.TrimPrefix(err.Error(), "node "+p.Name+": ")
@@ -166,7 +166,7 @@ func (n *Node) enforceBan(ctx context.Context, r banRequest) error {
 	if why := n.Snapshot().banned.exemptions().conflict(r.Network); why != "" && !r.Remove {
 		return errors.New("the ban is inactive there: " + why)
 	}
-	lacking := n.o.Supervisor.AwaitState(ctx)
+	lacking := n.opts.Supervisor.AwaitState(ctx)
 	if !n.awaitSteering(ctx) {
 		lacking = append(lacking, "the fast path")
 	}
@@ -183,10 +183,10 @@ func (n *Node) runRules(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case report := <-n.o.BanReports:
+		case report := <-n.opts.BanReports:
 			exempt := n.Snapshot().banned.exemptions
 			added := n.bans.Judge(report, func(network netip.Prefix) bool { return exempt().conflict(network) != "" })
-			if now := n.o.Now(); len(added) > 0 && now.Sub(lastEvent) >= banEventEvery {
+			if now := n.opts.Now(); len(added) > 0 && now.Sub(lastEvent) >= banEventEvery {
 				lastEvent = now
 				n.event(automaticBanEvent(added[0]))
 			}
@@ -195,7 +195,7 @@ func (n *Node) runRules(ctx context.Context) {
 }
 
 func automaticBanEvent(b api.Ban) lb.Event {
-	e := lb.Event{Kind: "ban.added", Subject: b.Network.String(), Detail: fmt.Sprintf("until %s by rule %s: %s", clock(b.Until), b.Rule, b.Reason)}
+	e := lb.Event{Kind: "ban.added", Subject: b.Network.String(), Detail: fmt.Sprintf("until %s by rule %s: %s", formatTime(b.Until), b.Rule, b.Reason)}
 	if b.Inactive != "" {
 		e.Kind = "ban.dry-run"
 	}

@@ -77,17 +77,17 @@ type banView struct {
 // followBans updates n.banned. Called by run.
 func (n *Node) followBans() {
 	nodes := append(slices.Clone(n.addresses.list), n.booted.Node.Address)
-	if n.o.Cluster != nil {
-		for _, p := range n.o.Cluster.Peers() {
+	if n.opts.Cluster != nil {
+		for _, p := range n.opts.Cluster.Peers() {
 			nodes = append(nodes, p.Address)
 		}
 	}
 	nodes = slices.DeleteFunc(nodes, func(a netip.Addr) bool { return !a.IsValid() })
 	v, r := &n.banned, &n.running
-	if v.config != r.config || v.files != r.files || !slices.Equal(v.nodes, nodes) {
+	if v.config != r.config || v.files != r.filesDigest || !slices.Equal(v.nodes, nodes) {
 		c, files := r.config, r.contents
 		n.bans.SetRules(&c.Protect)
-		*v = banView{config: c, files: r.files, nodes: nodes, exemptions: sync.OnceValue(func() *exemptions { return newExemptions(c, files, nodes) })}
+		*v = banView{config: c, files: r.filesDigest, nodes: nodes, exemptions: sync.OnceValue(func() *exemptions { return newExemptions(c, files, nodes) })}
 	}
 	if s := n.bans.State(); s != v.state {
 		v.state = s

@@ -47,7 +47,7 @@ func BenchmarkReconcile(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	n.addresses.refresh(n.o)
+	n.addresses.refresh(n.opts)
 	n.reconcile()
 	for i := 0; b.Loop(); i++ {
 		m.health[ids[i%len(ids)]] = lb.Health(1 + i%2)

@@ -24,9 +24,9 @@ func (n *Node) publishCache(shares bool) {
 		if address.Addr().IsUnspecified() {
 			address = netip.AddrPortFrom(c.Node.Address, address.Port())
 		}
-		err = cacheTopic.Publish(n.o.Cluster, address)
+		err = cacheTopic.Publish(n.opts.Cluster, address)
 	} else {
-		err = cacheTopic.Withdraw(n.o.Cluster)
+		err = cacheTopic.Withdraw(n.opts.Cluster)
 	}
 	if err != nil {
 		n.log.Warn("other nodes use neither the HTTP cache nor the limits of this node", "err", err)
@@ -38,7 +38,7 @@ func (n *Node) cacheAddresses(c *config.Config) map[string]netip.AddrPort {
 	if !c.ConnectsNodes() {
 		return nil
 	}
-	addresses := gossip.ByMember(cacheTopic.ReadCached(n.o.Cluster, &n.observed.addresses))
+	addresses := gossip.ByMember(cacheTopic.ReadCached(n.opts.Cluster, &n.observed.addresses))
 	maps.DeleteFunc(addresses, func(_ string, a netip.AddrPort) bool { return !a.IsValid() })
 	return addresses
 }

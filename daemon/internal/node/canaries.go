@@ -22,8 +22,8 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	}
 	var decisions map[string]canary.Decision
 	n.canaries.Update(func(set *canary.Set) {
-		if decisions, err = set.Command(o, a.By, n.o.Now()); err == nil {
-			set.Merge(decisions, n.o.Now())
+		if decisions, err = set.Command(o, a.By, n.opts.Now()); err == nil {
+			set.Merge(decisions, n.opts.Now())
 		}
 	})
 	switch {
@@ -56,10 +56,10 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 
 // Unreachable returns the cluster members that commands cannot reach at present, although they may still serve traffic.
 func (n *Node) Unreachable() (names []string) {
-	if n.o.Cluster == nil {
+	if n.opts.Cluster == nil {
 		return nil
 	}
-	for _, p := range n.o.Cluster.Roster() {
+	for _, p := range n.opts.Cluster.Roster() {
 		if p.State.Unreachable() {
 			names = append(names, p.Name)
 		}
@@ -73,7 +73,7 @@ func (n *Node) Canaries() []api.Canary { return n.canaries.State().Status }
 func canarySamples(canaries []api.Canary) []stats.Sample {
 	var all []stats.Sample
 	for _, c := range canaries {
-		all = append(all, gauge("lbd_canary_share", c.Share, "pool", c.Pool), gauge("lbd_canary_failed", truth(c.Failed), "pool", c.Pool))
+		all = append(all, gauge("lbd_canary_share", c.Share, "pool", c.Pool), gauge("lbd_canary_failed", boolValue(c.Failed), "pool", c.Pool))
 	}
 	return all
 }

@@ -111,7 +111,7 @@ func keyText(key any) string {
 }
 
 // Certificates returns this node's certificates in configuration order. Do not modify them.
-func (s *Snapshot) Certificates() []api.Certificate { return s.running.pairs }
+func (s *Snapshot) Certificates() []api.Certificate { return s.running.certs }
 
 // expiring is how long before its expiry a certificate gets a note in the status.
 const expiring = 7 * 24 * time.Hour
@@ -125,7 +125,7 @@ func (lc *Lifecycle) tickCertificates() bool {
 	hasExpired := func(c api.Certificate) bool {
 		return now.After(c.NotAfter) && !lc.certificatesCheckedAt.After(c.NotAfter)
 	}
-	if len(lc.current().pairs) == 0 || now.Sub(lc.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(lc.current().pairs, hasExpired) {
+	if len(lc.current().certs) == 0 || now.Sub(lc.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(lc.current().certs, hasExpired) {
 		return false
 	}
 	lc.certificatesCheckedAt = now
@@ -138,7 +138,7 @@ func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []s
 	line := func(c api.Certificate, how string) string {
 		return fmt.Sprintf("%s of %s (%s) %s on %s", certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
 	}
-	for _, c := range r.pairs {
+	for _, c := range r.certs {
 		switch left := c.NotAfter.Sub(now); {
 		case c.Renewal != nil: // ACME certificates may last only days, so a near expiry is normal
 			if (left < 0 || c.NotBefore.Sub(now) > clockSkew) && len(problems) < most {

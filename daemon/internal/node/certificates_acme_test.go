@@ -12,7 +12,7 @@ func TestACertificateFromACAOutsideItsLifetimeIsAProblem(t *testing.T) {
 	issued := time.Now()
 	pairs := []api.Certificate{{Names: []string{"a.example"}, NotBefore: issued, NotAfter: issued.Add(6 * day), Renewal: &api.Renewal{}}}
 	for after, want := range map[time.Duration]int{-day: 1, 0: 0, 5 * day: 0, 7 * day: 1} {
-		if problems, notes := expiryWarnings(running{pairs: pairs}, issued.Add(after)); len(problems) != want || notes != nil {
+		if problems, notes := expiryWarnings(running{certs: pairs}, issued.Add(after)); len(problems) != want || notes != nil {
 			t.Errorf("after %s: %v, %v", after, problems, notes)
 		}
 	}

@@ -81,7 +81,7 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 			return nil
 		}
 		// A read-only disk is reported, but does not prevent the start.
-		lc.saving = lc.dataDir.Commit(r, first.trial)
+		lc.saveErr = lc.dataDir.Commit(r, first.trial)
 		return nil
 	})
 	if err != nil {
@@ -107,7 +107,7 @@ func (lc *Lifecycle) next(g Generation) Generation {
 
 func sourceOf(r datadir.Record) source {
 	s := source{owner: r.Owner, file: r.File, settings: []byte(r.Settings), released: r.Released}
-	if r.Owner == datadir.OwnedDocument {
+	if r.Owner == datadir.OwnedShared {
 		s.objects, s.revision = []byte(r.Objects), r.Revision
 	}
 	return s
@@ -116,7 +116,7 @@ func sourceOf(r datadir.Record) source {
 func (lc *Lifecycle) record(r running, e edit) datadir.Record {
 	return datadir.Record{
 		Generation: r.generation, Time: lc.now().UTC(), By: e.By, Action: e.action,
-		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.files,
+		Owner: r.owner, File: r.file, Settings: string(r.settings), Objects: string(r.objects), Files: r.filesDigest,
 		Revision: r.revision, Released: r.released, Shared: r.shared.ID(), SharedData: r.shared.Bytes(),
 	}
 }
@@ -193,7 +193,7 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 		return api.ChangeResult{}, err
 	}
 	then, done, err := lc.preview(ctx, now, e)
-	same := then.source.same(now.source) && then.files == now.files
+	same := then.source.same(now.source) && then.filesDigest == now.filesDigest
 	switch {
 	case err != nil:
 		return done, err
@@ -386,17 +386,17 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		if then.generation == now.generation {
 			return
 		}
-		lc.saving = nil
+		lc.saveErr = nil
 		if then.filesRead {
 			lc.noteFiles(then.badFiles)
 		}
 		lc.recordReload(e)
 		lc.host.event(e.event(then))
 		if then.trial != nil && now.trial == nil {
-			lc.host.event(lb.Event{Kind: "config.unconfirmed", Subject: then.name().String(), Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed", then.shownTrial().Back, clock(then.trial.Until))})
+			lc.host.event(lb.Event{Kind: "config.unconfirmed", Subject: then.name().String(), Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed", then.shownTrial().Back, formatTime(then.trial.Until))})
 		}
 	})
-	if then.files != now.files || then.shared != now.shared {
+	if then.filesDigest != now.filesDigest || then.shared != now.shared {
 		notify(lc.filesChanged)
 	}
 	return built, nil

@@ -32,7 +32,7 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 		return now.trial, nil
 	case now.trial != nil:
 		return nil, fail(Conflict, fmt.Sprintf("run `lbctl config confirm` to keep the change, or `lbctl config rollback %s` to revert it", now.shownTrial().Back),
-			"generation %s is waiting for confirmation until %s, and blocks other changes", now.name(), clock(now.trial.Until))
+			"generation %s is waiting for confirmation until %s, and blocks other changes", now.name(), formatTime(now.trial.Until))
 	case !e.confirmable:
 		return nil, fail(Invalid, "", "--confirm works only with changes of the shared configuration, not with %s", e.action)
 	case e.Confirm < minTrial || e.Confirm > maxTrial:
@@ -41,7 +41,7 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	return &api.Trial{Back: now.generation, Until: at.Add(e.Confirm), By: e.By}, nil
 }
 
-func clock(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 // Confirm keeps a change that waits for confirmation.
 func (lc *Lifecycle) Confirm(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
@@ -174,7 +174,7 @@ func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 
 // with returns s with its objects replaced by those saved in r.
 func (s source) with(r datadir.Record) source {
-	s.owner, s.objects = datadir.OwnedDocument, []byte(r.Objects)
+	s.owner, s.objects = datadir.OwnedShared, []byte(r.Objects)
 	if r.Owner == datadir.OwnedFile {
 		s.objects = config.Objects([]byte(r.Settings))
 	}

@@ -33,7 +33,7 @@ const stableAfter = 2 * time.Second
 // time passes.
 func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 	then := lc.readFiles(r, last, nil)
-	if then.files == last.files {
+	if then.filesDigest == last.filesDigest {
 		return then, false
 	}
 	if harmful := harmfulFiles(last, then, lc.now()); len(harmful) > 0 {
@@ -149,12 +149,12 @@ func (r running) withContents(last running, contents map[string][]byte) running 
 		r.known[name] = f
 		subtle.XORBytes(sum[:], sum[:], f.digest[:])
 	}
-	r.files = hex.EncodeToString(sum[:])
+	r.filesDigest = hex.EncodeToString(sum[:])
 	_, lists := r.listed.Protect.Blocks()
 	r.blocked, _ = last.blocked.Of(lists, contents) // ReadFiles has already reported missing or invalid lists
 	r.onDisk = r.filesOnDisk()
 	r.parts = r.ownParts(last)
-	r.pairs = certificates(r.listed, r.contents, r.known, len(last.pairs))
+	r.certs = certificates(r.listed, r.contents, r.known, len(last.certs))
 	r.uncertified = r.uncertifiedHosts()
 	return r
 }

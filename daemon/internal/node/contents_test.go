@@ -37,8 +37,8 @@ func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 		if err := certtest.SelfSigned(time.Hour, name).Write(dir, "a"); err != nil {
 			t.Fatal(err)
 		}
-		if err := settle(); err != nil || !slices.Equal(r.pairs[0].Names, []string{name}) || len(r.stamps) != 2 {
-			t.Fatalf("got %v with %d stamps, and the error %v; want %s", r.pairs[0].Names, len(r.stamps), err, name)
+		if err := settle(); err != nil || !slices.Equal(r.certs[0].Names, []string{name}) || len(r.stamps) != 2 {
+			t.Fatalf("got %v with %d stamps, and the error %v; want %s", r.certs[0].Names, len(r.stamps), err, name)
 		}
 	}
 	marked := running{listed: c, contents: map[string][]byte{"a.pem": []byte("not read"), "a.key": r.contents["a.key"]}, stamps: r.stamps}
@@ -48,7 +48,7 @@ func TestOnlyChangedFilesAreReadAndBrokenOnesStayReported(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "a.pem"), []byte("broken"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := settle(); err == nil || r.pairs[0].Names[0] != "renewed.example" {
-		t.Errorf("beside a broken file: got %v and the error %v", r.pairs[0].Names, err)
+	if err := settle(); err == nil || r.certs[0].Names[0] != "renewed.example" {
+		t.Errorf("beside a broken file: got %v and the error %v", r.certs[0].Names, err)
 	}
 }

@@ -28,8 +28,8 @@ func TestADifferenceBetweenNodesIsAProblemWhenNoDeployMakesProgress(t *testing.T
 		{"2", time.Second, "problem"},
 		{"", 0, ""},
 	} {
-		peer := ConfigStatus{Owner: datadir.OwnedDocument, Parts: map[string]string{sourcePart: "shared", "protect": step.protect}}
-		if err := statusTopic.Publish(n.o.Cluster.(weighted).peer, peer); err != nil {
+		peer := ConfigStatus{Owner: datadir.OwnedShared, Parts: map[string]string{sourcePart: "shared", "protect": step.protect}}
+		if err := statusTopic.Publish(n.opts.Cluster.(weighted).peer, peer); err != nil {
 			t.Fatal(err)
 		}
 		s, got := after(t, n, &passed, step.after), ""

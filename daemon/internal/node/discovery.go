@@ -18,9 +18,9 @@ import (
 
 // These intervals pace how discovered backends are applied.
 const (
-	firstAnswer = 2 * time.Second // how long a change waits for a new source's first response
-	refindEvery = time.Second     // minimum time between two updates
-	refindAgain = 5 * time.Second // retry delay after the workers rejected an update
+	firstAnswer          = 2 * time.Second // how long a change waits for a new source's first response
+	discoveryUpdateEvery = time.Second     // minimum time between two updates
+	discoveryRetryDelay  = 5 * time.Second // retry delay after the workers rejected an update
 )
 
 // discoveryState tracks the updates that send newly discovered backends to the workers. Owned by run.
@@ -94,8 +94,8 @@ func (lc *Lifecycle) merge(r *running) {
 
 // RefreshNames looks up the names of a pool again, because one of its backends has failed. It does not wait.
 func (n *Node) RefreshNames(pool string) {
-	if c := n.Snapshot().Config; c != nil && c.Pool(pool) != nil && n.o.Discovery != nil {
-		n.o.Discovery.Refresh(c.Pool(pool).Sources())
+	if c := n.Snapshot().Config; c != nil && c.Pool(pool) != nil && n.opts.Discovery != nil {
+		n.opts.Discovery.Refresh(c.Pool(pool).Sources())
 	}
 }
 
@@ -152,13 +152,13 @@ func unansweredProblems(s *Snapshot) (all []api.Problem) {
 
 // discovered returns the channel that signals discovery changes, or nil if there is no Discovery.
 func (n *Node) discovered() <-chan struct{} {
-	if n.o.Discovery == nil {
+	if n.opts.Discovery == nil {
 		return nil
 	}
-	return n.o.Discovery.Changed()
+	return n.opts.Discovery.Changed()
 }
 
-// tickDiscovery applies new discovery results in a separate goroutine. Updates run one at a time, at least refindEvery
+// tickDiscovery applies new discovery results in a separate goroutine. Updates run one at a time, at least discoveryUpdateEvery
 // apart.
 func (lc *Lifecycle) tickDiscovery() {
 	f := &lc.discovery
@@ -166,13 +166,13 @@ func (lc *Lifecycle) tickDiscovery() {
 	if !f.due || f.busy || now.Before(f.after) {
 		return
 	}
-	f.due, f.busy, f.after = false, true, now.Add(refindEvery)
+	f.due, f.busy, f.after = false, true, now.Add(discoveryUpdateEvery)
 	lc.group.Go(func() {
 		err := lc.applyDiscovered()
 		lc.host.doUnlessStopped(func() {
 			f.busy, f.err = false, err
 			if err != nil {
-				f.due, f.after = true, lc.now().Add(refindAgain)
+				f.due, f.after = true, lc.now().Add(discoveryRetryDelay)
 			}
 		})
 	})

@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// diskAgain is the interval between test writes after a write has failed.
-const diskAgain = 5 * time.Second
+// diskRetryEvery is the interval between test writes after a write has failed.
+const diskRetryEvery = 5 * time.Second
 
 // diskState tracks whether data_dir accepts writes. Owned by run.
 type diskState struct {
@@ -35,20 +35,20 @@ func (n *Node) FullDisk() []api.Problem {
 
 // unwritten records a failed write to data_dir. The status reports it until a later write or test write succeeds.
 func (n *Node) unwritten(err error) {
-	n.doUnlessStopped(func() { n.disk.err, n.disk.after = err, n.o.Now().Add(diskAgain) })
+	n.doUnlessStopped(func() { n.disk.err, n.disk.after = err, n.opts.Now().Add(diskRetryEvery) })
 }
 
 // tickDisk starts a write test, outside the loop, if the last write failed.
 func (n *Node) tickDisk() {
 	d := &n.disk
-	if d.err == nil || d.trying || n.o.Now().Before(d.after) {
+	if d.err == nil || d.trying || n.opts.Now().Before(d.after) {
 		return
 	}
 	d.trying = true
 	n.group.Go(func() {
-		err := n.o.State.writable()
+		err := n.opts.State.writable()
 		n.doUnlessStopped(func() {
-			d.trying, d.after = false, n.o.Now().Add(diskAgain)
+			d.trying, d.after = false, n.opts.Now().Add(diskRetryEvery)
 			if d.err != nil && err == nil {
 				n.event(lb.Event{Kind: "data_dir.recovered", Subject: n.dataDir.Path})
 			}
@@ -64,21 +64,21 @@ func (s *State) writable() error {
 			return err
 		}
 	}
-	if s.unlocked != nil {
-		return s.unlocked
+	if s.lockErr != nil {
+		return s.lockErr
 	}
 	return s.dir.Try()
 }
 
-// diskPatience is how long a test write may take before the disk counts as hanging.
-const diskPatience = 10 * time.Second
+// diskHangTimeout is how long a test write may take before the disk counts as hanging.
+const diskHangTimeout = 10 * time.Second
 
 // CheckDisk returns an error if writes to data_dir hang. The supervisor must not be replaced in that state, because it
 // stops steering packets and then waits for its last writes. A write that fails promptly is harmless here, because it
 // delays nothing.
 func (n *Node) CheckDisk() error {
-	hangs := fail(NotReady, "check the disk, then repeat the command", "a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskPatience)
-	for end := time.Now().Add(diskPatience); !n.diskTests.TryLock(); time.Sleep(diskPatience / 100) {
+	hangs := fail(NotReady, "check the disk, then repeat the command", "a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskHangTimeout)
+	for end := time.Now().Add(diskHangTimeout); !n.diskTests.TryLock(); time.Sleep(diskHangTimeout / 100) {
 		if time.Now().After(end) {
 			return hangs
 		}
@@ -92,7 +92,7 @@ func (n *Node) CheckDisk() error {
 	select {
 	case <-written:
 		return nil
-	case <-time.After(diskPatience):
+	case <-time.After(diskHangTimeout):
 		return hangs
 	}
 }

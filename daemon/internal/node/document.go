@@ -68,12 +68,12 @@ func NotBlank(file string, text []byte) error {
 }
 
 // LooksTruncated reports whether a configuration has neither listeners nor services, not even an explicit empty list.
-func Silent(c *config.Config) bool { return c.Listeners == nil && c.Services == nil }
+func LooksTruncated(c *config.Config) bool { return c.Listeners == nil && c.Services == nil }
 
 // checkComplete rejects a file that would silently close all listeners.
 func (r running) checkComplete(now running) error {
 	serving := len(now.listed.Listeners) + len(now.listed.Services)
-	if r.owner != datadir.OwnedFile || !Silent(r.listed) || serving == 0 {
+	if r.owner != datadir.OwnedFile || !LooksTruncated(r.listed) || serving == 0 {
 		return nil
 	}
 	return fail(Rejected, "check that the file is complete, or write `listeners: {}` if that is intended",
@@ -99,7 +99,7 @@ func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions
 
 // withDraft returns s with the draft's text and files as its shared configuration.
 func (s source) withDraft(d api.Draft) source {
-	s.owner, s.objects, s.edited = datadir.OwnedDocument, d.Text, d.Name
+	s.owner, s.objects, s.edited = datadir.OwnedShared, d.Text, d.Name
 	return s.withSent(d.Files)
 }
 
@@ -131,7 +131,7 @@ func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.Change
 		return api.ChangeResult{}, err
 	}
 	return lc.change(ctx, edit{action: adoptAction, ChangeOptions: a, adopts: true, decided: true, next: func(now running) (source, error) {
-		if now.owner == datadir.OwnedDocument {
+		if now.owner == datadir.OwnedShared {
 			return now.source, nil
 		}
 		return now.source.withDraft(api.Draft{Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable()}), lc.checkAdoption()
@@ -142,7 +142,7 @@ func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.Change
 // would close the listeners on all other nodes.
 func (lc *Lifecycle) checkAdoption() error {
 	s := lc.host.Snapshot()
-	if s.running.owner != datadir.OwnedFile || s.running.listens() || lc.peerHoldsDocument() {
+	if s.running.owner != datadir.OwnedFile || s.running.listens() || lc.peerHoldsSharedConfig() {
 		return nil
 	}
 	for _, p := range s.Peers {
@@ -156,7 +156,7 @@ func (lc *Lifecycle) checkAdoption() error {
 
 func (r running) listens() bool { return len(r.listed.Listeners)+len(r.listed.Services) > 0 }
 
-func (lc *Lifecycle) peerHoldsDocument() bool {
+func (lc *Lifecycle) peerHoldsSharedConfig() bool {
 	return slices.ContainsFunc(lc.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
 }
 

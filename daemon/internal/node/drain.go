@@ -32,7 +32,7 @@ func (d *drain) hasSessions() bool { return d.keepsSessions }
 // expire updates overdue, and reports whether it changed.
 func (n *Node) expire(d *drain) bool {
 	timeout := d.sessionTime + n.running.config.Drain.Timeout
-	if d.overdue || n.o.Now().Sub(d.since) < timeout {
+	if d.overdue || n.opts.Now().Sub(d.since) < timeout {
 		return false
 	}
 	d.overdue = true
@@ -77,7 +77,7 @@ func updateDrains[K comparable, D interface{ state() *drain }](all map[K]D, star
 
 // newDrain returns a drain that may have started before a restart.
 func (n *Node) newDrain(object, subject string, started time.Time) drain {
-	return drain{object: object, subject: subject, started: started, since: monotonicStart(started, n.o.Now())}
+	return drain{object: object, subject: subject, started: started, since: monotonicStart(started, n.opts.Now())}
 }
 
 // monotonicStart converts the saved start of an override to the monotonic clock, so that a
@@ -114,7 +114,7 @@ func (n *Node) countDrains() {
 	n.group.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), tick)
 		defer cancel()
-		complete := len(n.o.Supervisor.AwaitState(ctx)) == 0
+		complete := len(n.opts.Supervisor.AwaitState(ctx)) == 0
 		n.stats.forget()
 		stats := n.Stats()
 		n.doUnlessStopped(func() {

@@ -36,7 +36,7 @@ func (n *Node) updateBackendDrains() bool {
 	}
 	return updateDrains(n.backendDrains, starts, func(id lb.BackendID, started time.Time) *drain {
 		d := n.newDrain("backend", id.String(), started)
-		d.keepsSessions = n.o.Now().Sub(d.since) < sessionTime(n.running.config, id)
+		d.keepsSessions = n.opts.Now().Sub(d.since) < sessionTime(n.running.config, id)
 		return &d
 	})
 }
@@ -58,7 +58,7 @@ func (n *Node) firstState(c *config.Config) state.State {
 	}
 	f.Overrides.Backends = byAddress(n.backends.State().Backends, c)
 	for id, a := range f.Overrides.Backends {
-		f.SessionBackends[id] = a.Drain && max(0, n.o.Now().Sub(a.Since)) < sessionTime(c, id)
+		f.SessionBackends[id] = a.Drain && max(0, n.opts.Now().Sub(a.Since)) < sessionTime(c, id)
 	}
 	f.Banned = n.snapshot.Load().banned.active
 	return plan.WorkerState(f)
@@ -67,7 +67,7 @@ func (n *Node) firstState(c *config.Config) state.State {
 // endSessions ends the sticky sessions of a drained backend after sticky.drain_timeout. It reports
 // whether they ended now.
 func (n *Node) endSessions(d *drain) bool {
-	if !d.keepsSessions || n.o.Now().Sub(d.since) < d.sessionTime {
+	if !d.keepsSessions || n.opts.Now().Sub(d.since) < d.sessionTime {
 		return false
 	}
 	d.keepsSessions = false

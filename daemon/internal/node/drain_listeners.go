@@ -62,14 +62,14 @@ func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api
 			if o.Listeners == nil {
 				o.Listeners = map[string]time.Time{}
 			}
-			o.Listeners[name] = n.o.Now().UTC()
+			o.Listeners[name] = n.opts.Now().UTC()
 		}
 		return o, nil
 	}, lb.Event{Kind: "listener." + verb(drain), Subject: name, Detail: "by " + a.By})
 }
 
 func (n *Node) openListener(ctx context.Context, name string) error {
-	if err := n.o.Supervisor.OpenListener(context.WithoutCancel(ctx), name); err != nil {
+	if err := n.opts.Supervisor.OpenListener(context.WithoutCancel(ctx), name); err != nil {
 		return because(err, Conflict, "free the address and try again; until then the listener stays drained", "listener %s cannot be opened", name)
 	}
 	return n.do(func() {
@@ -83,11 +83,11 @@ func (n *Node) openListener(ctx context.Context, name string) error {
 // withdrawing reports whether some peers may not yet know that the listener's VIP is withdrawn.
 func (n *Node) withdrawing(name string) bool {
 	l := n.running.config.Listener(name)
-	began := monotonicStart(n.overrides.Listeners[name], n.o.Now())
+	began := monotonicStart(n.overrides.Listeners[name], n.opts.Now())
 	if d := n.listenerDrains[name]; d != nil {
 		began = d.since
 	}
-	return n.o.Cluster != nil && l != nil && !plan.IsLocal(l.Bind.Addr(), n.addresses.list) && n.o.Now().Sub(began) < withdrawTime
+	return n.opts.Cluster != nil && l != nil && !plan.IsLocal(l.Bind.Addr(), n.addresses.list) && n.opts.Now().Sub(began) < withdrawTime
 }
 
 // withdrawingListeners returns the listeners for which withdrawing is true.
@@ -166,7 +166,7 @@ func (n *Node) closeDrained(name string, started time.Time) (closed bool, err er
 	}
 	n.sockets.Lock()
 	defer n.sockets.Unlock()
-	return n.o.Supervisor.CloseListener(ctx, name)
+	return n.opts.Supervisor.CloseListener(ctx, name)
 }
 
 func (n *Node) countListenerConnections(drains map[string]*listenerDrain, s stats.Stats) {

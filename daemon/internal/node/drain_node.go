@@ -55,7 +55,7 @@ func (n *Node) Leave(ctx context.Context) error {
 func (n *Node) updateNodeDrain() {
 	started := n.overrides.DrainSince
 	if n.nodeDrain.leaving {
-		started = n.o.Now()
+		started = n.opts.Now()
 	}
 	switch {
 	case started.IsZero():
@@ -63,7 +63,7 @@ func (n *Node) updateNodeDrain() {
 	case n.nodeDrain.done == nil:
 		n.nodeDrain.drain = n.newDrain("node", n.booted.Node.Name, started)
 		n.nodeDrain.done = make(chan struct{})
-		n.nodeDrain.lastBusy = n.o.Now()
+		n.nodeDrain.lastBusy = n.opts.Now()
 	}
 }
 
@@ -73,7 +73,7 @@ func (n *Node) tickNodeDrain() bool {
 	if d.done == nil {
 		return false
 	}
-	if n.o.Now().Sub(d.since) >= n.running.config.Drain.Timeout+cutTime {
+	if n.opts.Now().Sub(d.since) >= n.running.config.Drain.Timeout+cutTime {
 		d.finish()
 	}
 	if !n.expire(&d.drain) {
@@ -85,10 +85,10 @@ func (n *Node) tickNodeDrain() bool {
 
 func (n *Node) countNodeConnections(s stats.Stats) {
 	d := &n.nodeDrain
-	if d.leaving && n.o.Cluster == nil {
+	if d.leaving && n.opts.Cluster == nil {
 		s.Connections -= s.NATFlows // NAT flows continue without lbd, and no other node would take new ones
 	}
-	if d.done != nil && n.setEmpty(&d.drain, d.isQuiet(s, n.o.Now())) {
+	if d.done != nil && n.setEmpty(&d.drain, d.isQuiet(s, n.opts.Now())) {
 		d.finish()
 	}
 }

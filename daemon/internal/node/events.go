@@ -35,7 +35,7 @@ type ring struct {
 	mu      sync.Mutex    // guards the fields below
 	events  []lb.Event    // oldest first
 	routine int           // number of routine events in events
-	next    uint64        // sequence number of the newest event; numbering starts at 1
+	lastSeq uint64        // sequence number of the newest event; numbering starts at 1
 	more    chan struct{} // closed by the next event
 
 	path  string
@@ -47,8 +47,8 @@ type ring struct {
 func (r *ring) add(e lb.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.next++
-	e.Seq = r.next
+	r.lastSeq++
+	e.Seq = r.lastSeq
 	r.keep(e)
 	r.write(e)
 	if r.more != nil {
@@ -102,8 +102,8 @@ func (r *ring) keepIn(path string) error {
 	}
 	for line := range bytes.Lines(text) {
 		var e lb.Event
-		if json.Unmarshal(line, &e) == nil && e.Seq > r.next {
-			r.next = e.Seq
+		if json.Unmarshal(line, &e) == nil && e.Seq > r.lastSeq {
+			r.lastSeq = e.Seq
 			r.keep(e)
 		}
 	}
@@ -207,7 +207,7 @@ func (n *Node) runCopyEvents(ctx context.Context) {
 // event saves and logs an event. All events of a node pass through it.
 func (n *Node) event(e lb.Event) {
 	if e.Time.IsZero() {
-		e.Time = n.o.Now()
+		e.Time = n.opts.Now()
 	}
 	n.events.add(e)
 	n.log.Log(context.Background(), levelOf(e.Kind), e.Kind, "subject", e.Subject, "reason", e.Reason, "detail", e.Detail)

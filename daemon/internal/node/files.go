@@ -50,10 +50,10 @@ func PathOf(cfg, name string) string {
 // Kubernetes) it would need a watch on every directory along the path. A check costs 1 to 2 µs per file, and polling
 // slows down so that it uses at most 1/checkShare of a CPU.
 const (
-	filesEvery = 2 * time.Second
-	checkShare = 50
-	againAfter = 30 * time.Second // retry delay after reloadFiles fails
-	maxChecks  = 5                // a file that keeps changing is read anyway after this many checks
+	filesEvery      = 2 * time.Second
+	checkShare      = 50
+	filesRetryDelay = 30 * time.Second // retry delay after reloadFiles fails
+	maxChecks       = 5                // a file that keeps changing is read anyway after this many checks
 )
 
 // stamp identifies the state of a file. Two writes within one tick of the file system's
@@ -132,7 +132,7 @@ func (lc *Lifecycle) runFiles(ctx context.Context) {
 		if w.due(lc.namedPaths()) || late {
 			again = time.Time{}
 			if err := lc.reloadFiles(ctx); err != nil {
-				again = began.Add(againAfter)
+				again = began.Add(filesRetryDelay)
 			}
 		}
 		pause = max(filesEvery, checkShare*time.Since(began))

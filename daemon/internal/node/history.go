@@ -25,7 +25,7 @@ type Text struct {
 // comes from the store, even if this node lags, because editing an older text would undo later changes.
 func (lc *Lifecycle) Document(ctx context.Context, generation string) (Text, error) {
 	now := lc.current()
-	own := Text{Generation: now.name(), Text: string(now.holder())}
+	own := Text{Generation: now.name(), Text: string(now.objectsText())}
 	switch {
 	case generation == own.Generation.String():
 		return own, nil
@@ -38,7 +38,7 @@ func (lc *Lifecycle) Document(ctx context.Context, generation string) (Text, err
 	if err == nil && now.local().ContinuesIn(head) {
 		return Text{Generation: head.Generation, Text: string(head.Text)}, nil
 	}
-	own.Stale = now.owner == datadir.OwnedDocument && !head.Unrelated(now.revision) || err != nil && !errors.Is(err, api.ErrNoStore)
+	own.Stale = now.owner == datadir.OwnedShared && !head.Unrelated(now.revision) || err != nil && !errors.Is(err, api.ErrNoStore)
 	return own, nil
 }
 
@@ -64,7 +64,7 @@ func (lc *Lifecycle) earlierText(ctx context.Context, generation string) (Text, 
 	if err != nil {
 		return Text{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
 	}
-	return Text{Generation: g, Text: string(sourceOf(r).holder())}, nil
+	return Text{Generation: g, Text: string(sourceOf(r).objectsText())}, nil
 }
 
 // names reports whether text refers to g, either in full ("42@edge-1") or by its counter ("42").
@@ -91,7 +91,7 @@ func (lc *Lifecycle) History(ctx context.Context) []api.HistoryEntry {
 	var all []api.HistoryEntry
 	for _, e := range lc.sharedHistory(ctx) {
 		all = append(all, api.HistoryEntry{Generation: e.Generation, Time: e.Time, By: e.By, Action: e.Action,
-			Owner: string(datadir.OwnedDocument), Bytes: e.Bytes, Current: e.Generation == now.name()})
+			Owner: string(datadir.OwnedShared), Bytes: e.Bytes, Current: e.Generation == now.name()})
 	}
 	entry := func(r datadir.Record) api.HistoryEntry {
 		g := r.Generation
@@ -99,7 +99,7 @@ func (lc *Lifecycle) History(ctx context.Context) []api.HistoryEntry {
 			g = cmp.Or(r.Revision.Generation, g)
 		}
 		return api.HistoryEntry{Generation: g, Time: r.Time, By: r.By, Action: r.Action,
-			Owner: string(r.Owner), Bytes: len(sourceOf(r).holder()), Current: g == now.name()}
+			Owner: string(r.Owner), Bytes: len(sourceOf(r).objectsText()), Current: g == now.name()}
 	}
 	switch {
 	case all != nil:

@@ -62,7 +62,7 @@ type Lifecycle struct {
 	discovery             discoveryState
 	diskCopies            diskCopies // may also be read while holding changes
 	badFiles              []string   // says which files are not in force, and why
-	saving                error      // why the first generation could not be saved
+	saveErr               error      // why the first generation could not be saved
 	certificatesCheckedAt time.Time
 }
 
@@ -144,8 +144,8 @@ func (lc *Lifecycle) report(s *Snapshot, settled bool) {
 	for _, line := range lc.badFiles {
 		add("files", line, "fix the file; lbd reads it again when it changes")
 	}
-	if lc.saving != nil {
-		add("data_dir", "the running configuration cannot be saved: "+lc.saving.Error(), datadir.WriteHint)
+	if lc.saveErr != nil {
+		add("data_dir", "the running configuration cannot be saved: "+lc.saveErr.Error(), datadir.WriteHint)
 	}
 	if err := lc.reversion.err; err != nil {
 		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", s.Generation, firstLine(api.Public(err))),

@@ -18,7 +18,7 @@ func (n *Node) updateWorkers(ctx context.Context, u Update) error {
 	u.Drained = n.Snapshot().Overrides.Drained()
 	u.State, u.FullState = n.firstState(u.Config), n.fullState
 	u.BeforeAccept = func() { n.catchUpPurges(ctx, u.Config) }
-	return n.o.Supervisor.Apply(ctx, u)
+	return n.opts.Supervisor.Apply(ctx, u)
 }
 
 func (n *Node) holdSteering() (release func()) {
@@ -30,7 +30,7 @@ func (n *Node) use(r running) {
 	before := n.running
 	n.running = r
 	n.datapath.force = true
-	if r.files != before.files {
+	if r.filesDigest != before.filesDigest {
 		n.probing = nil // the health checks' TLS settings may have changed
 	}
 	switch {
@@ -38,7 +38,7 @@ func (n *Node) use(r running) {
 		n.followBans()
 		n.publish(plan.Desired{})
 	case r.generation != before.generation: // the new generation was saved, so the disk accepts writes again
-		n.loading, n.disk.err = nil, nil
+		n.loadWarnings, n.disk.err = nil, nil
 	}
 }
 

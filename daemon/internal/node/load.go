@@ -40,7 +40,7 @@ type State struct {
 	forced     bool     // the reload that started this process used --force
 	rejected   error    // why the file was rejected; current runs instead
 	warnings   []string // problems found in data_dir
-	unlocked   error    // why data_dir could not be locked; nothing can be saved while it is set
+	lockErr    error    // why data_dir could not be locked; nothing can be saved while it is set
 }
 
 // Config returns the first configuration. The caller opens the supervisor, the datapath and
@@ -82,7 +82,7 @@ func Load(o Origin) (_ *State, err error) {
 // revert restores the previous generation if the time to confirm a change passed while no
 // supervisor ran. If that fails, the change stays unconfirmed, and the node tries again.
 func (s *State) revert(now time.Time) {
-	if !trialOver(s.trial, now) || s.source.owner != datadir.OwnedDocument {
+	if !trialOver(s.trial, now) || s.source.owner != datadir.OwnedShared {
 		return
 	}
 	back, err := s.dir.Read(s.trial.Back)
@@ -139,14 +139,14 @@ func (s *State) openDataDir(dir string) error {
 var ErrLocked = errors.New("another lbd uses this data_dir; set a different node.data_dir for each")
 
 func (s *State) lockDir() error {
-	s.unlocked = os.MkdirAll(s.dir.Path, 0o700)
-	if s.unlocked != nil {
+	s.lockErr = os.MkdirAll(s.dir.Path, 0o700)
+	if s.lockErr != nil {
 		return nil
 	}
 	path := filepath.Join(s.dir.Path, "lock")
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		s.unlocked = err
+		s.lockErr = err
 		return nil
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
@@ -161,15 +161,15 @@ func (s *State) lockDir() error {
 func (s *State) choose() error {
 	last := s.current
 	s.source.released = last.Released
-	if last.Owner == datadir.OwnedDocument {
+	if last.Owner == datadir.OwnedShared {
 		if s.origin.Compiled != nil {
 			return fmt.Errorf("%s has a shared configuration, which a program with its own Config cannot use; set another Config.Node.DataDir", s.dir.Path)
 		}
-		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedDocument, []byte(last.Objects), sourceOf(last).revision
+		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedShared, []byte(last.Objects), sourceOf(last).revision
 		s.source.shared = s.shared
 		// The shared configuration supplies the objects, so included files no longer matter. Variables in the settings
 		// still do.
-		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedDocument)
+		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedShared)
 		s.rejectBlank()
 		if s.rejected == nil {
 			s.config, s.rejected = s.source.parse(s.origin.Filters, nil)
@@ -196,7 +196,7 @@ func (s *State) rejectBlank() {
 // configuration.
 func (s *State) checkEdit() error {
 	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
-	if refused == nil && (!Silent(s.config) || s.config.Cluster != nil) {
+	if refused == nil && (!LooksTruncated(s.config) || s.config.Cluster != nil) {
 		return nil
 	}
 	last, err := s.currentSource().parse(s.origin.Filters, nil)
@@ -249,9 +249,9 @@ func (s *State) Replaced() *config.Config {
 	return c
 }
 
-// InDocument reports whether one of the errors of Load is in the saved shared configuration, or in a file that it names.
-func InDocument(es config.Errors) bool {
-	return slices.ContainsFunc(es, func(e *config.Error) bool { return e.File == documentName })
+// InSharedConfig reports whether one of the errors of Load is in the saved shared configuration, or in a file that it names.
+func InSharedConfig(es config.Errors) bool {
+	return slices.ContainsFunc(es, func(e *config.Error) bool { return e.File == sharedConfigName })
 }
 
 // Rejected returns the file's error if the last generation runs in place of the file, and nil otherwise.

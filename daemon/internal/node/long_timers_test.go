@@ -12,7 +12,7 @@ func TestACertificateFromAFileHasANoteInItsLastWeek(t *testing.T) {
 	end := time.Now()
 	pairs := []api.Certificate{{Names: []string{"a.example"}, NotAfter: end}}
 	for left, want := range map[time.Duration][2]int{week: {0, 0}, week - time.Second: {0, 1}, 0: {0, 1}, -time.Second: {1, 0}} {
-		if problems, notes := expiryWarnings(running{pairs: pairs}, end.Add(-left)); [2]int{len(problems), len(notes)} != want {
+		if problems, notes := expiryWarnings(running{certs: pairs}, end.Add(-left)); [2]int{len(problems), len(notes)} != want {
 			t.Errorf("%s before the end: %v, %v", left, problems, notes)
 		}
 	}

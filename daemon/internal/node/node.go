@@ -89,7 +89,7 @@ const (
 
 // Node owns the state of one lbd.
 type Node struct {
-	o       Options
+	opts    Options
 	log     *slog.Logger
 	dataDir datadir.Dir
 	seed    [16]byte
@@ -130,7 +130,7 @@ type Node struct {
 	counting       bool // countDrains is in progress
 	sharing        sharing
 	disagreement   disagreement
-	currency       currency
+	freshness      configFreshness
 	applied        *plan.Desired  // the desired state that was applied last; nil before the first
 	probing        *config.Config // the configuration whose backends the monitor checks
 	datapath       datapathState
@@ -147,9 +147,9 @@ type Node struct {
 	pinned         pinnedFlows
 	// upcoming is a configuration with new backend addresses, whose overrides the workers need before they get it. It
 	// is usually nil.
-	upcoming *config.Config
-	loading  []string // problems found in data_dir at startup
-	disk     diskState
+	upcoming     *config.Config
+	loadWarnings []string // problems found in data_dir at startup
+	disk         diskState
 }
 
 // Reload is the result of the last attempt to read the file.
@@ -198,13 +198,13 @@ func New(o Options) (*Node, error) {
 		o.Addresses = hostAddresses
 	}
 	n := &Node{
-		o: o, log: o.Log, dataDir: o.State.dir, seed: o.State.seed, booted: c, started: o.Now(),
+		opts: o, log: o.Log, dataDir: o.State.dir, seed: o.State.seed, booted: c, started: o.Now(),
 		requests: make(chan request), noted: make(chan struct{}, 1),
 		serving: make(chan struct{}), stopped: make(chan struct{}),
 		overrideChanges: newSemaphore(),
-		overrides:       o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true}, loading: o.State.warnings,
+		overrides:       o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true}, loadWarnings: o.State.warnings,
 		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
-		disk: diskState{err: o.State.unlocked}, awaitsWorkers: o.State.reloadedBy != "",
+		disk: diskState{err: o.State.lockErr}, awaitsWorkers: o.State.reloadedBy != "",
 	}
 	if t := o.State.trial; t != nil { // move the deadline to this process's monotonic clock
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
@@ -225,7 +225,7 @@ func New(o Options) (*Node, error) {
 
 // openParts creates the controllers that run alongside the loop, and loads their saved state from data_dir.
 func (n *Node) openParts() {
-	o, name := n.o, n.booted.Node.Name
+	o, name := n.opts, n.booted.Node.Name
 	var warnings [5]string
 	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, DataDir: n.dataDir, Log: n.log, Await: n.await})
 	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
@@ -233,7 +233,7 @@ func (n *Node) openParts() {
 		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },
 		View: func() canary.View {
 			s := n.Snapshot()
-			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers), Shared: s.Owner == datadir.OwnedDocument}
+			return canary.View{Config: s.Config, State: s.State, Nodes: len(s.Peers), Shared: s.Owner == datadir.OwnedShared}
 		},
 	})
 	n.backends, warnings[2] = override.New(override.Options{
@@ -246,7 +246,7 @@ func (n *Node) openParts() {
 	n.replica = n.config.replica
 	for _, w := range warnings {
 		if w != "" {
-			n.loading = append(n.loading, w)
+			n.loadWarnings = append(n.loadWarnings, w)
 		}
 	}
 }
@@ -272,16 +272,16 @@ func (n *Node) Run(ctx context.Context) error {
 	defer n.group.Wait()
 	defer n.config.wait()
 	defer close(n.stopped)
-	n.addresses.refresh(n.o)
-	if n.o.Calls != nil {
-		n.o.Calls.Handle(banTopic, n.replyBan)
+	n.addresses.refresh(n.opts)
+	if n.opts.Calls != nil {
+		n.opts.Calls.Handle(banTopic, n.replyBan)
 	}
 	n.catchUp(ctx)
-	n.o.Supervisor.Hold(n.replica != nil && !n.hasAdopted())
+	n.opts.Supervisor.Hold(n.replica != nil && !n.hasAdopted())
 	if err := n.config.boot(ctx); err != nil {
 		return err
 	}
-	for _, line := range n.loading {
+	for _, line := range n.loadWarnings {
 		n.log.Error(line)
 	}
 	n.updateNodeDrain() // drains may have started before this process
@@ -290,14 +290,14 @@ func (n *Node) Run(ctx context.Context) error {
 	close(n.serving)
 	n.config.start(ctx)
 	n.group.Go(func() { n.runSavePrimaries(ctx) })
-	if n.o.Events != "" {
+	if n.opts.Events != "" {
 		n.group.Go(func() { n.runCopyEvents(ctx) })
 	}
 	n.group.Go(func() { n.canaries.Run(ctx) })
 	n.group.Go(func() { n.backends.Run(ctx) })
 	n.group.Go(func() { n.bans.Run(ctx) })
 	n.group.Go(func() { n.runRules(ctx) })
-	if n.o.Cluster != nil {
+	if n.opts.Cluster != nil {
 		n.group.Go(func() { n.purges.Run(ctx) })
 	}
 	next := pace.After(tick)
@@ -309,9 +309,9 @@ func (n *Node) Run(ctx context.Context) error {
 		case r := <-n.requests:
 			r.do()
 			answer = r.done
-		case e := <-n.o.Supervisor.Events():
+		case e := <-n.opts.Supervisor.Events():
 			n.event(e)
-		case <-n.o.Supervisor.Changed():
+		case <-n.opts.Supervisor.Changed():
 			n.datapath.force = true
 		case <-n.clusterChanged():
 			n.wakeParts()
@@ -336,12 +336,12 @@ func (n *Node) Run(ctx context.Context) error {
 // catchUp briefly waits for the other nodes' records. Otherwise the first workers could send requests to a backend that
 // was drained, or a canary that was rolled back, while this node was down.
 func (n *Node) catchUp(ctx context.Context) {
-	if n.o.CatchUp == nil {
+	if n.opts.CatchUp == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTime)
 	defer cancel()
-	n.o.CatchUp(ctx)
+	n.opts.CatchUp(ctx)
 	n.canaries.CatchUp()
 	n.backends.CatchUp()
 	n.bans.CatchUp()
@@ -352,7 +352,7 @@ func (n *Node) catchUp(ctx context.Context) {
 // catchUpPurges executes the purges that this node missed while it was down, because its disk cache still holds those
 // responses.
 func (n *Node) catchUpPurges(ctx context.Context, c *config.Config) {
-	if n.o.CatchUp == nil || len(c.Cache.Disk) == 0 {
+	if n.opts.CatchUp == nil || len(c.Cache.Disk) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, purgesTime)
@@ -365,8 +365,8 @@ func (n *Node) wakeParts() {
 	n.purges.Wake()
 	n.backends.Wake()
 	n.bans.Wake()
-	if n.o.Certificates != nil {
-		n.o.Certificates.Wake()
+	if n.opts.Certificates != nil {
+		n.opts.Certificates.Wake()
 	}
 }
 
@@ -377,15 +377,15 @@ type request struct {
 }
 
 func (n *Node) clusterChanged() <-chan struct{} {
-	if n.o.Cluster == nil {
+	if n.opts.Cluster == nil {
 		return nil
 	}
-	return n.o.Cluster.Changed()
+	return n.opts.Cluster.Changed()
 }
 
 // tick polls everything that sends no notification, and reports whether anything changed.
 func (n *Node) tick() bool {
-	changed := n.addresses.refresh(n.o)
+	changed := n.addresses.refresh(n.opts)
 	n.countDrains()
 	changed = n.tickNodeDrain() || changed
 	changed = n.tickListenerDrains() || changed
@@ -394,19 +394,19 @@ func (n *Node) tick() bool {
 	changed = n.config.tick() || changed
 	changed = n.tickLinks() || changed
 	changed = n.tickRoutes() || changed
-	changed = !reflect.DeepEqual(disputes(n.o, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
+	changed = !reflect.DeepEqual(disputes(n.opts, n.running.config, n.applied.State.Health), n.observed.disputes) || changed
 	changed = !reflect.DeepEqual(n.fastpath(), n.observed.fastpath) || changed // a program was attached or lost
-	changed = n.spread.added.expire(n.o.Now()) || changed
+	changed = n.spread.added.expire(n.opts.Now()) || changed
 	changed = n.updateVIPHistory(n.applied.Steering) || changed
 	changed = n.tickPinnedFlows() || changed
 	if s := n.silentPeers(); !slices.Equal(s, n.lastSilent) {
 		n.lastSilent, changed = s, true
 	}
-	changed = !n.currency.holdUntil.IsZero() || n.currency.outdated != "" || !n.firstChecks.until.IsZero() || changed
-	changed = n.disagreement.due(n.o.Now()) || changed
-	changed = n.newChecks.expire(n.o.Now()) || changed
-	changed = n.live.expire(n.o.Now()) || changed
-	return changed || n.datapath.err != nil && !n.o.Now().Before(n.datapath.retry)
+	changed = !n.freshness.holdUntil.IsZero() || n.freshness.outdated != "" || !n.firstChecks.until.IsZero() || changed
+	changed = n.disagreement.due(n.opts.Now()) || changed
+	changed = n.newChecks.expire(n.opts.Now()) || changed
+	changed = n.live.expire(n.opts.Now()) || changed
+	return changed || n.datapath.err != nil && !n.opts.Now().Before(n.datapath.retry)
 }
 
 // do executes f on the loop's goroutine, so f must not block. It returns once the snapshot shows the effect, so that a

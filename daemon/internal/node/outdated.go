@@ -21,7 +21,7 @@ const (
 )
 
 // configFreshness records whether this node's configuration lags behind its cluster's. Owned by run.
-type currency struct {
+type configFreshness struct {
 	outdated  string    // why the node is outdated; empty if nothing suggests that it is
 	since     time.Time // when the node became outdated
 	holdUntil time.Time // zero unless the node is waiting before it becomes ready
@@ -30,18 +30,18 @@ type currency struct {
 // holdVIPs delays a starting node's readiness until it has the edits that it missed and its first health check results.
 // A node with adopted workers does not wait, because those already carry traffic.
 func (n *Node) holdVIPs() {
-	if n.o.Cluster == nil || n.hasAdopted() {
+	if n.opts.Cluster == nil || n.hasAdopted() {
 		return
 	}
 	n.firstChecks.pending = true
 	if n.replica != nil {
-		n.currency.holdUntil = n.o.Now().Add(holdTime)
+		n.freshness.holdUntil = n.opts.Now().Add(holdTime)
 		n.compareWithPeers(n.peerStatuses())
 	}
 }
 
 func (n *Node) hasAdopted() bool {
-	return slices.ContainsFunc(n.o.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted })
+	return slices.ContainsFunc(n.opts.Supervisor.Workers(), func(w api.Worker) bool { return w.Adopted })
 }
 
 // peerStatuses returns the ConfigStatus of the other live nodes, by name.
@@ -58,7 +58,7 @@ func (n *Node) peerStatuses() map[string]ConfigStatus {
 // compareWithPeers works out whether this node is outdated, and releases the startup hold once there is no reason to
 // wait.
 func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
-	c, now := &n.currency, n.o.Now()
+	c, now := &n.freshness, n.opts.Now()
 	if c.outdated == "" {
 		c.since = now
 	}
@@ -70,16 +70,16 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	unsure := !n.sharing.connected() && (unmet || !n.running.revision.Generation.IsZero())
 	serves := func(p api.Peer) bool {
 		s := peers[p.Name]
-		return p.Ready && p.Weight > 0 && s.Owner == datadir.OwnedDocument && s.Drift == nil
+		return p.Ready && p.Weight > 0 && s.Owner == datadir.OwnedShared && s.Drift == nil
 	}
 	until := c.holdUntil
-	if slices.ContainsFunc(n.o.Cluster.Peers(), func(p api.Peer) bool { return serves(p) && peers[p.Name].Runs.IsZero() }) {
+	if slices.ContainsFunc(n.opts.Cluster.Peers(), func(p api.Peer) bool { return serves(p) && peers[p.Name].Runs.IsZero() }) {
 		until = until.Add(storeTime) // such a peer reports its revision only in the store
 	}
-	waits := unsure && now.Before(until) || c.outdated != "" && slices.ContainsFunc(n.o.Cluster.Peers(), serves)
+	waits := unsure && now.Before(until) || c.outdated != "" && slices.ContainsFunc(n.opts.Cluster.Peers(), serves)
 	if !waits {
 		c.holdUntil = time.Time{}
-		n.o.Supervisor.Hold(false)
+		n.opts.Supervisor.Hold(false)
 	}
 }
 
@@ -87,7 +87,7 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 // the peers' gossip records.
 func (n *Node) whyOutdated(peers map[string]ConfigStatus) string {
 	if d := n.sharing.Drift; d != nil {
-		return fmt.Sprintf("it cannot apply generation %s of the shared configuration", d.Document)
+		return fmt.Sprintf("it cannot apply generation %s of the shared configuration", d.SharedGeneration)
 	}
 	if n.sharing.connected() || n.replica == nil {
 		return ""
@@ -109,7 +109,7 @@ func lags(own, other state.Revision) bool {
 
 // outdatedFor returns the reason to withdraw this node for being outdated, or "".
 func (n *Node) outdatedFor() string {
-	if c := n.currency; n.sharing.Drift != nil || n.o.Now().Sub(c.since) >= lagTime {
+	if c := n.freshness; n.sharing.Drift != nil || n.opts.Now().Sub(c.since) >= lagTime {
 		return c.outdated
 	}
 	return ""
@@ -117,7 +117,7 @@ func (n *Node) outdatedFor() string {
 
 // outdatedProblems explains why a node that has started is not ready.
 func outdatedProblems(s *Snapshot) []api.Problem {
-	if !s.AwaitsDocument || s.Outdated == "" {
+	if !s.AwaitsSharedConfig || s.Outdated == "" {
 		return nil
 	}
 	return []api.Problem{{Subject: "node " + s.Name, Text: "takes no traffic: " + s.Outdated,

@@ -66,7 +66,7 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 	defer n.stats.forget()
 	ctx, cancel := context.WithTimeout(ctx, overrideTimeout)
 	defer cancel()
-	lacking := n.o.Supervisor.AwaitState(ctx)
+	lacking := n.opts.Supervisor.AwaitState(ctx)
 	if !n.awaitSteering(ctx) {
 		lacking = append(lacking, "the fast path")
 	}
@@ -83,7 +83,7 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 // awaitSteering waits until the fast path has applied the overrides, and returns false if ctx ends first. A
 // configuration change delays this while it opens and closes sockets.
 func (n *Node) awaitSteering(ctx context.Context) bool {
-	if n.o.Datapath == nil {
+	if n.opts.Datapath == nil {
 		return true
 	}
 	for {
@@ -115,7 +115,7 @@ func (n *Node) DrainNode(ctx context.Context, name string, drain bool, a api.Cha
 		o := now.Overrides
 		switch {
 		case drain && o.DrainSince.IsZero():
-			o.DrainSince = n.o.Now().UTC()
+			o.DrainSince = n.opts.Now().UTC()
 		case !drain:
 			o.DrainSince = time.Time{}
 		}
@@ -150,15 +150,15 @@ func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
 	if err := checkMatch(a, n.snapshot.Load().Generation); err != nil || a.DryRun {
 		return err
 	}
-	n.o.Cluster.Dismiss(name)
+	n.opts.Cluster.Dismiss(name)
 	return nil
 }
 
 // otherNode returns the error for a command aimed at another node, which tells the operator where to run it. Only a
 // node itself can change its weight.
 func (n *Node) otherNode(name, verb string) error {
-	if n.o.Cluster != nil {
-		for _, p := range n.o.Cluster.Peers() {
+	if n.opts.Cluster != nil {
+		for _, p := range n.opts.Cluster.Peers() {
 			if p.Name == name {
 				return fail(OtherNode, fmt.Sprintf("run `lbctl node %s` on %s (%s)", verb, name, p.Address),
 					"this is node %s; only %s itself can %s", n.booted.Node.Name, name, verb)
@@ -178,7 +178,7 @@ var (
 func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		defer n.stats.forget()
-		err := n.o.Supervisor.DrainWorker(ctx, name, drain)
+		err := n.opts.Supervisor.DrainWorker(ctx, name, drain)
 		switch {
 		case errors.Is(err, ErrNoWorker):
 			return fail(NotFound, "`lbctl worker list` lists the workers; those replaced by an upgrade are already draining", "there is no serving worker %q", name)
@@ -197,7 +197,7 @@ func (n *Node) Upgrade(ctx context.Context, binary string, a api.ChangeOptions) 
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		self := n.booted.Node.Name
 		n.event(lb.Event{Kind: "node.upgrade", Subject: self, Detail: "by " + a.By})
-		if err := n.o.Supervisor.Upgrade(ctx, binary); err != nil {
+		if err := n.opts.Supervisor.Upgrade(ctx, binary); err != nil {
 			n.event(lb.Event{Kind: "node.upgrade-failed", Subject: self, Detail: api.Public(err)})
 			return because(err, NotReady, "", "the upgrade failed and the old workers keep serving")
 		}

@@ -42,11 +42,11 @@ type PinnedFlows struct {
 
 // observeFlows returns the pinned flows of all nodes, and whether some may be missing.
 func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uint64, awaits bool) {
-	s, now := &n.pinned, n.o.Now()
+	s, now := &n.pinned, n.opts.Now()
 	if s.ledger.Note(epochs, now) {
 		s.examineSoon()
 	}
-	s.ledger.Receive(n.o.Cluster)
+	s.ledger.Receive(n.opts.Cluster)
 	return s.ledger.Flows(), n.awaitsFlows(now)
 }
 
@@ -61,10 +61,10 @@ func (s *pinnedFlows) examineSoon() { s.due, s.next = true, time.Time{} }
 // tickPinnedFlows starts an examination if this node may have pinned flows, and forgets epochs that no connection
 // depends on. It reports whether the Steering has changed.
 func (n *Node) tickPinnedFlows() (changed bool) {
-	if n.o.Cluster == nil {
+	if n.opts.Cluster == nil {
 		return false
 	}
-	s, applied, now := &n.pinned, n.applied.Steering, n.o.Now()
+	s, applied, now := &n.pinned, n.applied.Steering, n.opts.Now()
 	possible := len(applied.Epochs) > 1 || n.countPinnedFlows() != PinnedFlows{} || len(n.vipHistory.localOnly) > 0
 	if (s.due || possible) && len(applied.Epochs) > 0 && !n.datapath.force && !s.examining && !now.Before(s.next) {
 		n.examine(applied.Epochs)
@@ -72,9 +72,9 @@ func (n *Node) tickPinnedFlows() (changed bool) {
 	var probed []steering.Epoch
 	var dead []netip.Addr
 	if n.steers() {
-		probed, dead = applied.Epochs, n.o.Datapath.DeadPeers()
+		probed, dead = applied.Epochs, n.opts.Datapath.DeadPeers()
 	}
-	n.o.Cluster.Forget(s.ledger.Forget(goneMembers(n.o.Cluster.Peers(), probed, dead), now))
+	n.opts.Cluster.Forget(s.ledger.Forget(goneMembers(n.opts.Cluster.Peers(), probed, dead), now))
 	return n.awaitsFlows(now) != applied.AwaitsFlows
 }
 
@@ -97,7 +97,7 @@ func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) f
 // examine lists the pinned flows in a separate goroutine, and publishes them. Once a node drain exceeds drain.timeout,
 // it also ends the NAT flows, just as the workers close their connections.
 func (n *Node) examine(epochs []steering.Epoch) {
-	s, began, steers, overdue := &n.pinned, n.o.Now(), n.steers(), n.nodeDrain.overdue
+	s, began, steers, overdue := &n.pinned, n.opts.Now(), n.steers(), n.nodeDrain.overdue
 	s.examining, s.due = true, false
 	n.group.Go(func() {
 		var found []steering.PinnedFlow
@@ -107,13 +107,13 @@ func (n *Node) examine(epochs []steering.Epoch) {
 		}
 		start := time.Now()
 		if steers {
-			found, err = n.o.Datapath.PinnedFlows()
+			found, err = n.opts.Datapath.PinnedFlows()
 		}
 		took := time.Since(start)
 		n.doUnlessStopped(func() {
 			s.examining = false
 			if !s.due {
-				s.next = n.o.Now().Add(max(examineEvery, 100*took)) // spend at most 1 % of the time examining
+				s.next = n.opts.Now().Add(max(examineEvery, 100*took)) // spend at most 1 % of the time examining
 			}
 			if err != nil {
 				s.due = true
@@ -127,7 +127,7 @@ func (n *Node) examine(epochs []steering.Epoch) {
 }
 
 func (n *Node) endNATFlows() {
-	ended, err := n.o.Datapath.EndNATFlows()
+	ended, err := n.opts.Datapath.EndNATFlows()
 	if err != nil {
 		n.log.Warn("end the NAT flows of a drained node", "err", err)
 	}
@@ -139,7 +139,7 @@ func (n *Node) endNATFlows() {
 
 func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.PinnedFlow, began time.Time) {
 	before := n.countPinnedFlows()
-	if err := n.pinned.ledger.Publish(n.o.Cluster, epochs, found, began); err != nil {
+	if err := n.pinned.ledger.Publish(n.opts.Cluster, epochs, found, began); err != nil {
 		n.pinned.due = true
 		n.log.Warn("publish the connections whose rows have moved", "err", err)
 	}

@@ -74,7 +74,7 @@ func TestAMemberThatIsCutOffKeepsItsEpochAndIsAwaited(t *testing.T) {
 	for _, d := range []silentPeer{{}, {cutOff: []netip.Addr{b.Address}}, {dead: []netip.Addr{b.Address}}} {
 		now, c := time.Unix(100, 0), &partition{fakeCluster: newFakeCluster(&diary{})}
 		n := &Node{
-			o:      Options{Cluster: c, Datapath: d, Now: func() time.Time { return now }},
+			opts:   Options{Cluster: c, Datapath: d, Now: func() time.Time { return now }},
 			booted: &config.Config{}, pinned: pinnedFlows{ledger: retention.New("a"), examining: true},
 			applied: &plan.Desired{Steering: steering.Steering{Epochs: epochs}},
 		}
@@ -112,8 +112,8 @@ func TestAMemberWithoutASupervisorIsNotGone(t *testing.T) {
 func TestConnectionsBeyondTheLimitAreReportedAndKeepTheirMarks(t *testing.T) {
 	now := time.Unix(100, 0)
 	n := &Node{
-		o:   Options{Cluster: newFakeCluster(&diary{}), Now: func() time.Time { return now }},
-		log: slog.New(slog.DiscardHandler), booted: &config.Config{},
+		opts: Options{Cluster: newFakeCluster(&diary{}), Now: func() time.Time { return now }},
+		log:  slog.New(slog.DiscardHandler), booted: &config.Config{},
 
 		pinned: pinnedFlows{ledger: retention.New("")}, applied: &plan.Desired{},
 	}
@@ -144,7 +144,7 @@ func (*natDatapath) EndNATFlows() (int, error) { return 3, nil }
 
 func TestOnlyAnOverdueDrainEndsNATFlows(t *testing.T) {
 	for want, overdue := range []bool{false, true} {
-		n := &Node{o: Options{Datapath: &natDatapath{}, Now: time.Now}, log: slog.New(slog.DiscardHandler), booted: &config.Config{}}
+		n := &Node{opts: Options{Datapath: &natDatapath{}, Now: time.Now}, log: slog.New(slog.DiscardHandler), booted: &config.Config{}}
 		n.stopped, n.nodeDrain.overdue = make(chan struct{}), overdue
 		close(n.stopped)
 		n.examine(twoEpochs)

@@ -36,9 +36,9 @@ func (n *Node) updatePrimaries(f plan.Observed) plan.Primaries {
 	p := &n.primaries
 	f.Primaries = p.current
 	next := plan.NextPrimaries(f, n.primariesOfPeers())
-	if n.o.Cluster != nil && !maps.Equal(next, p.published) {
+	if n.opts.Cluster != nil && !maps.Equal(next, p.published) {
 		p.published = next
-		if err := primariesTopic.Publish(n.o.Cluster, next); err != nil {
+		if err := primariesTopic.Publish(n.opts.Cluster, next); err != nil {
 			n.log.Warn("other nodes may select other primaries", "err", err)
 		}
 	}
@@ -60,10 +60,10 @@ func (n *Node) updatePrimaries(f plan.Observed) plan.Primaries {
 }
 
 func (n *Node) primariesOfPeers() (all []plan.Primaries) {
-	if n.o.Cluster == nil {
+	if n.opts.Cluster == nil {
 		return nil
 	}
-	for _, m := range primariesTopic.ReadCached(n.o.Cluster, &n.primaries.peers) {
+	for _, m := range primariesTopic.ReadCached(n.opts.Cluster, &n.primaries.peers) {
 		if m.Alive && m.Member != n.booted.Node.Name {
 			all = append(all, m.Value)
 		}

@@ -29,7 +29,7 @@ func protectProblems(s *Snapshot) []api.Problem {
 // only to this node, and about limits that act only after the TCP handshake.
 func protectNotes(s *Snapshot) (notes []string) {
 	switch r := s.running; {
-	case r.owner != datadir.OwnedDocument || !r.fileProtects:
+	case r.owner != datadir.OwnedShared || !r.fileProtects:
 	case r.sharedProtects:
 		notes = append(notes, "protect in "+s.File+" is ignored, because the shared configuration has its own")
 	case s.Clustered:
@@ -66,7 +66,7 @@ func (s *Snapshot) BanOf(client netip.Addr) (longest api.Ban, banned bool) {
 func (s *Snapshot) WhyBlocked(source netip.Addr) string {
 	var why []string
 	if b, banned := s.BanOf(source); banned {
-		why = append(why, strings.TrimSuffix(fmt.Sprintf("%s is banned until %s by %s: %s", b.Network, clock(b.Until), b.By, b.Reason), ": "))
+		why = append(why, strings.TrimSuffix(fmt.Sprintf("%s is banned until %s by %s: %s", b.Network, formatTime(b.Until), b.By, b.Reason), ": "))
 	}
 	p, source := s.Config.Protect, source.Unmap()
 	blocks, files := p.Blocks()

@@ -22,19 +22,19 @@ import (
 func (n *Node) reconcile() {
 	f := n.observeAll()
 	d := plan.Derive(f)
-	if n.spread.note(n.o.Now(), d.Steering.VIPs, f.Served) {
+	if n.spread.note(n.opts.Now(), d.Steering.VIPs, f.Served) {
 		f.AddedVIPs = n.spread.added.list()
 		d = plan.Derive(f)
 	}
-	n.firstChecks.follow(d, n.o.Now())
+	n.firstChecks.follow(d, n.opts.Now())
 	n.applyDesired(d)
 	n.publish(d)
 	n.canaries.Wake()
 	if errors.Is(n.sharing.Err, api.ErrNoStore) && !n.running.revision.IsZero() {
 		n.replica.Wake()
 	}
-	if n.o.Readiness != nil {
-		n.o.Readiness.Wake()
+	if n.opts.Readiness != nil {
+		n.opts.Readiness.Wake()
 	}
 }
 
@@ -52,7 +52,7 @@ func (n *Node) observeAll() plan.Observed {
 // the workers, because the monitor reports saved results only for its current targets.
 func (n *Node) updateTargets() {
 	c := n.running.config
-	if n.o.Monitor == nil || n.probing == c {
+	if n.opts.Monitor == nil || n.probing == c {
 		return
 	}
 	unchanged := map[string]bool{}
@@ -60,16 +60,16 @@ func (n *Node) updateTargets() {
 		if n.probing != nil && i < len(n.probing.Pools) && n.probing.Pools[i] == p {
 			unchanged[p.Name] = true
 		} else if hasNewCheck(p, n.probing) && !p.AwaitsCheck() {
-			n.newChecks.keep(n.o.Now().Add(firstProbesTime), p.Name)
+			n.newChecks.keep(n.opts.Now().Add(firstProbesTime), p.Name)
 		}
 	}
 	n.probing = c
-	n.o.Monitor.Update(append(plan.Targets(c, unchanged), plan.PathTargets(c, n.addresses.list)...), unchanged)
+	n.opts.Monitor.Update(append(plan.Targets(c, unchanged), plan.PathTargets(c, n.addresses.list)...), unchanged)
 }
 
 // flowSeed returns the secret seed of the row hash, from which other secrets are derived.
 func (n *Node) flowSeed() [16]byte {
-	if c := n.o.Cluster; c != nil {
+	if c := n.opts.Cluster; c != nil {
 		return c.Seed()
 	}
 	return n.seed
@@ -81,7 +81,7 @@ func (n *Node) observe() plan.Observed {
 		Leaving: n.nodeDrain.leaving, Overdue: n.nodeDrain.overdue, WithdrawingListeners: n.withdrawingListeners(),
 		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
 		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
-		Sockets:         n.o.Supervisor.Sockets(), Seed: n.flowSeed(),
+		Sockets:         n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),
 		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active, Listed: n.running.blocked.List,
 	}
 	now := n.fastpath()
@@ -91,18 +91,18 @@ func (n *Node) observe() plan.Observed {
 	n.observed.fastpath = now
 	f.Fastpath = n.observed.fastpath.Mode
 	f.PartlyAttached = f.Fastpath == "off" && n.observed.fastpath.Forwards()
-	if n.o.Readiness != nil {
-		r := n.o.Readiness.State()
+	if n.opts.Readiness != nil {
+		r := n.opts.Readiness.State()
 		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Trial: r.Trial, Kept: r.Kept, LocalOnly: r.LocalOnly}
 	}
-	if n.o.Monitor != nil {
+	if n.opts.Monitor != nil {
 		var up map[string]state.AddressSet
-		f.Health, up = n.o.Monitor.Results()
-		f.Disputes = disputes(n.o, f.Config, f.Health)
+		f.Health, up = n.opts.Monitor.Results()
+		f.Disputes = disputes(n.opts, f.Config, f.Health)
 		n.observed.disputes = f.Disputes
 		f.Up = n.withoutNewChecks(up, f.Health)
 	}
-	if c := n.o.Cluster; c != nil {
+	if c := n.opts.Cluster; c != nil {
 		f.Clustered, f.Epochs = true, c.Epochs()
 		f.Tags = c.Tags()
 		f.Peers, f.Served, f.Silent = c.Peers(), gossip.ByMember(vipsTopic.ReadCached(c, &n.observed.vips)), n.silentPeers()
@@ -114,10 +114,10 @@ func (n *Node) observe() plan.Observed {
 		f.RecentlyLocalOnly, f.RecentlyWithdrawn = n.vipHistory.localOnly.list(), n.vipHistory.withdrawn.list()
 	}
 	f.Neighbours = n.neighbours(plan.AnswerableVIPs(f))
-	n.live.observe(f.Sockets, n.o.Now())
-	f.SlotsGone, f.AwaitsDocument = n.live.gone, !n.currency.holdUntil.IsZero()
+	n.live.observe(f.Sockets, n.opts.Now())
+	f.SlotsGone, f.AwaitsSharedConfig = n.live.gone, !n.freshness.holdUntil.IsZero()
 	f.WasReady = n.applied != nil && n.applied.Ready
-	f.Starting = n.firstChecks.mayWait(n.o.Now())
+	f.Starting = n.firstChecks.mayWait(n.opts.Now())
 	return f
 }
 
@@ -138,7 +138,7 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 
 // withoutNewChecks deletes from up the pools that are still waiting for their first check results; see firstProbesTime.
 func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
-	n.newChecks.expire(n.o.Now())
+	n.newChecks.expire(n.opts.Now())
 	for _, p := range n.running.config.Pools {
 		// A busy backend would outrank those omitted from up.
 		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy }
@@ -175,7 +175,7 @@ func (n *Node) applyDesired(d plan.Desired) {
 		n.announceRoutes(d) // first, so that routers remove their routes before connections drain
 	}
 	if first || !sameState(d.State, n.applied.State) {
-		n.o.Supervisor.SetState(d.State)
+		n.opts.Supervisor.SetState(d.State)
 	}
 	if attracts {
 		n.steer(d.Steering)
@@ -193,7 +193,7 @@ func (n *Node) applyDesired(d plan.Desired) {
 
 // informPeers announces changes in d to the cluster, and to the hosts on the LAN.
 func (n *Node) informPeers(d plan.Desired, first bool) {
-	if c := n.o.Cluster; c != nil {
+	if c := n.opts.Cluster; c != nil {
 		if first || d.Weight != n.applied.Weight {
 			c.SetWeight(d.Weight)
 		}
@@ -219,14 +219,14 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 // steer applies s to the datapath. While the workers switch to an update, the supervisor may close sockets, so steer
 // then does nothing. The end of that change triggers another reconcile.
 func (n *Node) steer(s steering.Steering) {
-	if n.o.Datapath == nil {
+	if n.opts.Datapath == nil {
 		n.datapath.force = false
 		return
 	}
 	if !n.datapath.force && n.datapath.err == nil && reflect.DeepEqual(s, n.applied.Steering) {
 		return
 	}
-	if n.datapath.err != nil && n.o.Now().Before(n.datapath.retry) {
+	if n.datapath.err != nil && n.opts.Now().Before(n.datapath.retry) {
 		return
 	}
 	if !n.sockets.TryLock() {
@@ -235,8 +235,8 @@ func (n *Node) steer(s steering.Steering) {
 	}
 	defer n.sockets.Unlock()
 	before := n.datapath.err
-	err := n.o.Datapath.Apply(s)
-	if err != nil && hasClosedSocket(s.Binds, n.o.Supervisor.Sockets()) { // an upgrade has removed slots since s was derived
+	err := n.opts.Datapath.Apply(s)
+	if err != nil && hasClosedSocket(s.Binds, n.opts.Supervisor.Sockets()) { // an upgrade has removed slots since s was derived
 		n.datapath.force = true
 		n.Wake()
 		return
@@ -244,7 +244,7 @@ func (n *Node) steer(s steering.Steering) {
 	n.datapath = datapathState{err: err}
 	switch {
 	case n.datapath.err != nil:
-		n.datapath.retry = n.o.Now().Add(retryEvery)
+		n.datapath.retry = n.opts.Now().Add(retryEvery)
 		if before == nil || before.Error() != n.datapath.err.Error() {
 			n.event(lb.Event{Kind: "fastpath.error", Subject: n.running.config.Node.Name, Detail: n.datapath.err.Error()})
 		}
@@ -279,10 +279,10 @@ func sameState(a, b state.State) bool {
 // fastpath returns the current state of the fast path.
 func (n *Node) fastpath() Fastpath {
 	switch {
-	case n.o.Datapath != nil:
-		return n.o.Datapath.Fastpath()
-	case n.o.DatapathError != nil:
-		return Fastpath{Mode: "off", Reason: n.o.DatapathError.Error()}
+	case n.opts.Datapath != nil:
+		return n.opts.Datapath.Fastpath()
+	case n.opts.DatapathError != nil:
+		return Fastpath{Mode: "off", Reason: n.opts.DatapathError.Error()}
 	}
 	return Fastpath{Mode: "off", Reason: "fastpath.mode is off"}
 }

@@ -47,7 +47,7 @@ func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
 	if keys := restartKeys(lc.booted, then.listed); keys != nil {
 		return fail(Rejected, "restart lbd, or undo that change", "%s cannot change while lbd runs. %s", strings.Join(keys, ", "), unchanged(inUse))
 	}
-	if then.owner != datadir.OwnedDocument {
+	if then.owner != datadir.OwnedShared {
 		return nil
 	}
 	changes, err := then.ignoredChanges(lc.origin.Filters)
@@ -197,7 +197,7 @@ func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole wholeFi
 	}
 	now := lc.current()
 	whole.text, err = config.Expand(d.Name, d.Text, os.LookupEnv)
-	onDisk, _ := lc.origin.readFor(datadir.OwnedDocument) // the next reload will report any error
+	onDisk, _ := lc.origin.readFor(datadir.OwnedShared) // the next reload will report any error
 	settings := config.Settings(whole.text)
 	if !slices.ContainsFunc([][]byte{now.settings, onDisk}, func(own []byte) bool { return bytes.Equal(config.Settings(own), settings) }) {
 		return d, wholeFile{}, nil

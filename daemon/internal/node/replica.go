@@ -28,17 +28,17 @@ var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 // node can report its revision through the store, it leaves Runs, Document, Revision and Objects zero, so that edits
 // cause no gossip.
 type ConfigStatus struct {
-	Runs     Generation     `json:"runs,omitzero"`
-	Owner    datadir.Owner  `json:"owner"`
-	Document Generation     `json:"shared_generation,omitzero"` // zero if the file owns the objects
-	Revision state.Revision `json:"revision,omitzero"`
-	Objects  string         `json:"objects,omitempty"` // digest of the objects' text
-	Drift    *api.Drift     `json:"drift,omitempty"`
-	Epoch    uint64         `json:"epoch,omitempty"`   // digest of the current epoch
-	Listens  bool           `json:"listens,omitempty"` // its file owns listeners or services
-	Witness  bool           `json:"witness,omitempty"`
-	Store    string         `json:"store,omitempty"`    // result of storeKind; empty if the file owns the objects
-	Adoption uint64         `json:"adoption,omitempty"` // Revision.Adoption of the running revision
+	Runs             Generation     `json:"runs,omitzero"`
+	Owner            datadir.Owner  `json:"owner"`
+	SharedGeneration Generation     `json:"shared_generation,omitzero"` // zero if the file owns the objects
+	Revision         state.Revision `json:"revision,omitzero"`
+	Objects          string         `json:"objects,omitempty"` // digest of the objects' text
+	Drift            *api.Drift     `json:"drift,omitempty"`
+	Epoch            uint64         `json:"epoch,omitempty"`   // digest of the current epoch
+	Listens          bool           `json:"listens,omitempty"` // its file owns listeners or services
+	Witness          bool           `json:"witness,omitempty"`
+	Store            string         `json:"store,omitempty"`    // result of storeKind; empty if the file owns the objects
+	Adoption         uint64         `json:"adoption,omitempty"` // Revision.Adoption of the running revision
 	// Newest is the node's revision. It is set only while a peer that cannot read the store runs an older one.
 	Newest state.Revision    `json:"newest,omitzero"`
 	Parts  map[string]string `json:"parts,omitempty"` // see DiffersFrom
@@ -71,15 +71,15 @@ func (r running) isWitness() bool {
 
 // share reads the replica's state, and publishes this node's ConfigStatus if it has changed. Called by run.
 func (n *Node) share() {
-	if n.o.Cluster == nil {
+	if n.opts.Cluster == nil {
 		return
 	}
 	s := &n.sharing
 	if n.replica != nil {
 		before := s.Drift
 		s.State = n.replica.State()
-		if s.Drift != nil && (before == nil || before.Document != s.Drift.Document) {
-			n.event(lb.Event{Kind: "config.drift", Subject: s.Drift.Document.String(),
+		if s.Drift != nil && (before == nil || before.SharedGeneration != s.Drift.SharedGeneration) {
+			n.event(lb.Event{Kind: "config.drift", Subject: s.Drift.SharedGeneration.String(),
 				Detail: fmt.Sprintf("this node cannot apply the shared configuration, so generation %s stays in use: %s",
 					n.running.name(), firstLine(s.Drift.Text))})
 		}
@@ -88,7 +88,7 @@ func (n *Node) share() {
 	n.compareWithPeers(peers)
 	status := ConfigStatus{Owner: n.running.owner, Drift: s.Drift, Witness: n.running.isWitness(), Parts: n.running.parts,
 		Listens: n.running.owner == datadir.OwnedFile && n.running.listens()}
-	if n.replica != nil && n.running.owner == datadir.OwnedDocument {
+	if n.replica != nil && n.running.owner == datadir.OwnedShared {
 		status.Store, status.Adoption = n.config.storeKind(), n.running.revision.Adoption
 	}
 	for _, p := range peers {
@@ -99,14 +99,14 @@ func (n *Node) share() {
 	if !s.connected() || n.running.revision.Generation.IsZero() {
 		status = n.running.status(status)
 	}
-	n.disagreement.follow(status, peers, n.o.Now())
-	if epochs := n.o.Cluster.Epochs(); len(epochs) > 0 {
+	n.disagreement.follow(status, peers, n.opts.Now())
+	if epochs := n.opts.Cluster.Epochs(); len(epochs) > 0 {
 		status.Epoch = epochs[0].Digest()
 	}
 	if reflect.DeepEqual(status, s.published) {
 		return
 	}
-	if err := statusTopic.Publish(n.o.Cluster, status); err != nil {
+	if err := statusTopic.Publish(n.opts.Cluster, status); err != nil {
 		n.log.Error("publish the state of this node", "err", err)
 		return
 	}
@@ -116,14 +116,14 @@ func (n *Node) share() {
 // status returns s with the fields filled in that change with each edit.
 func (r running) status(s ConfigStatus) ConfigStatus {
 	s.Runs, s.Revision, s.Objects = r.name(), r.revision, r.objectsDigest
-	s.Document = cmp.Or(r.revision.Generation, r.revision.Inherited)
+	s.SharedGeneration = cmp.Or(r.revision.Generation, r.revision.Inherited)
 	return s
 }
 
 // configStatuses returns the ConfigStatus of every node, by name.
 func (n *Node) configStatuses() map[string]ConfigStatus {
 	all := map[string]ConfigStatus{}
-	for _, m := range statusTopic.ReadCached(n.o.Cluster, &n.observed.statuses) {
+	for _, m := range statusTopic.ReadCached(n.opts.Cluster, &n.observed.statuses) {
 		m.Value.Alive = m.Alive
 		all[m.Member] = m.Value
 	}
@@ -143,7 +143,7 @@ func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]Confi
 	reports, _ := n.replica.Reports(ctx) // on an error, the revisions stay unknown
 	for name, r := range reports {
 		if one, ok := all[name]; ok && one.Runs.IsZero() {
-			one.Runs, one.Document, one.Revision = r.Runs.Generation, r.Runs.Generation, r.Runs
+			one.Runs, one.SharedGeneration, one.Revision = r.Runs.Generation, r.Runs.Generation, r.Runs
 			if r.Runs == s.running.revision {
 				one.Objects = s.running.objectsDigest
 			}
@@ -156,21 +156,21 @@ func (n *Node) ConfigStatuses(ctx context.Context, s *Snapshot) map[string]Confi
 // documentProblems reports the nodes, including this one, that may lack the newest shared configuration.
 func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	all := outdatedProblems(s)
-	settled := s.Owner == datadir.OwnedDocument && !s.AwaitsDocument || s.Outdated != ""
+	settled := s.Owner == datadir.OwnedShared && !s.AwaitsSharedConfig || s.Outdated != ""
 	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
 		all = append(all, api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
 			Do: n.config.quorumHint()})
 	}
 	if d := s.Drift; d != nil {
 		all = append(all, api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s cannot be applied on this node, so %s stays in use: %s",
-			d.Document, s.Generation, firstLine(d.Text)),
+			d.SharedGeneration, s.Generation, firstLine(d.Text)),
 			Do: "fix the cause on this node, or edit the shared configuration; lbd retries automatically"})
 	}
 	for _, p := range s.Peers {
 		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {
 			all = append(all, api.Problem{Subject: "node " + p.Name,
 				Text: fmt.Sprintf("cannot apply the shared configuration %s, so an older one stays in use there: %s",
-					one.Drift.Document, firstLine(one.Drift.Text)),
+					one.Drift.SharedGeneration, firstLine(one.Drift.Text)),
 				Do: "fix the cause on that node, or edit the shared configuration"})
 		}
 	}

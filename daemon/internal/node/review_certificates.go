@@ -26,14 +26,14 @@ const uncertifiedHint = "add a certificate with that name, or limit the route to
 // invalidCertificates returns a fatal note for each certificate file that has expired or is not yet valid.
 func (r running) invalidCertificates(at time.Time) (all config.Errors) {
 	seen := map[string]bool{}
-	for _, c := range r.pairs {
+	for _, c := range r.certs {
 		switch {
 		case c.Renewal != nil || seen[c.File]:
 			continue
 		case at.After(c.NotAfter):
-			all = append(all, config.FatalNote(c.File, "renew it", "the certificate for %s expired at %s", certificateName(c), clock(c.NotAfter)))
+			all = append(all, config.FatalNote(c.File, "renew it", "the certificate for %s expired at %s", certificateName(c), formatTime(c.NotAfter)))
 		case c.NotBefore.Sub(at) > clockSkew:
-			all = append(all, config.FatalNote(c.File, "check the clock", "the certificate for %s is not valid before %s", certificateName(c), clock(c.NotBefore)))
+			all = append(all, config.FatalNote(c.File, "check the clock", "the certificate for %s is not valid before %s", certificateName(c), formatTime(c.NotBefore)))
 		default:
 			continue
 		}

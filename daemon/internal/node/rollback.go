@@ -25,7 +25,7 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 	if err := lc.origin.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
 	}
-	if err := lc.joinDocument(ctx); err != nil {
+	if err := lc.joinSharedConfig(ctx); err != nil {
 		return api.ChangeResult{}, err
 	}
 	now := lc.current()

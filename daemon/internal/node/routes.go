@@ -22,28 +22,28 @@ type routes struct {
 // because it is not ready yet.
 func (n *Node) announceRoutes(d plan.Desired) {
 	r := &n.routes
-	if n.o.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {
+	if n.opts.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {
 		return
 	}
 	if !r.sent || d.Routers != r.routers || !slices.Equal(d.Announced, r.addresses) {
 		*r = routes{true, d.Routers, d.Announced}
-		n.o.Speaker.Announce(d.Routers, d.Announced)
+		n.opts.Speaker.Announce(d.Routers, d.Announced)
 	}
 }
 
-func (n *Node) isStarting() bool { return n.o.Now().Sub(n.started) < slotsGoneAfter }
+func (n *Node) isStarting() bool { return n.opts.Now().Sub(n.started) < slotsGoneAfter }
 
 // tickRoutes reports whether announceRoutes has waited long enough for the workers, and should run now.
 func (n *Node) tickRoutes() bool {
-	return n.o.Speaker != nil && !n.routes.sent && !n.isStarting()
+	return n.opts.Speaker != nil && !n.routes.sent && !n.isStarting()
 }
 
 // Routers returns the BGP sessions, sorted by name.
 func (n *Node) Routers() []api.BGPPeer {
-	if n.o.Speaker == nil {
+	if n.opts.Speaker == nil {
 		return []api.BGPPeer{}
 	}
-	return n.o.Speaker.Peers()
+	return n.opts.Speaker.Peers()
 }
 
 // routerSamples returns metrics about the BGP sessions.
@@ -52,11 +52,11 @@ func routerSamples(peers []api.BGPPeer) []stats.Sample {
 	for _, p := range peers {
 		router := p.Name()
 		all = append(all,
-			gauge("lbd_bgp_session_up", truth(p.State == "established"), "router", router),
+			gauge("lbd_bgp_session_up", boolValue(p.State == "established"), "router", router),
 			gauge("lbd_bgp_routes", float64(len(p.VIPs)), "router", router),
 			stats.Sample{Name: "lbd_bgp_sessions_total", Labels: []string{"router", router}, Value: float64(p.Sessions)})
 		if p.BFD != "" {
-			all = append(all, gauge("lbd_bfd_session_up", truth(p.BFD == "up"), "router", router))
+			all = append(all, gauge("lbd_bfd_session_up", boolValue(p.BFD == "up"), "router", router))
 		}
 	}
 	return all

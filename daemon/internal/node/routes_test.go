@@ -26,7 +26,7 @@ func (f *fakeSpeaker) Peers() []api.BGPPeer { return nil }
 func TestAStartingNodeKeepsTheRoutesOfItsPredecessor(t *testing.T) {
 	now := time.Unix(1000, 0)
 	s := &fakeSpeaker{}
-	n := &Node{o: Options{Speaker: s, Now: func() time.Time { return now }}, started: now}
+	n := &Node{opts: Options{Speaker: s, Now: func() time.Time { return now }}, started: now}
 	vip := []netip.Addr{netip.MustParseAddr("192.0.2.10")}
 	n.announceRoutes(plan.Desired{})
 	n.announceRoutes(plan.Desired{Ready: true, Announced: vip})

@@ -25,8 +25,8 @@ type running struct {
 	parts       map[string]string            // result of ownParts
 	digests     map[string][sha256.Size]byte // listed.Digests(), cached for ownParts
 	filesRead   bool                         // false if the change reused earlier contents without checking the files
-	files       string                       // digest of the files
-	pairs       []api.Certificate            // certificates in the files
+	filesDigest string                       // digest of the files
+	certs       []api.Certificate            // certificates in the files
 	uncertified []routedHost                 // result of uncertifiedHosts
 	badFiles    error                        // why some files keep their previous contents; set together with filesRead
 	since       time.Time

@@ -18,24 +18,24 @@ func (n *Node) Samples() []stats.Sample {
 		workers.Routes.Samples("lbd_route_requests_total", "lbd_route_request_duration_seconds", "route"),
 		workers.Hosts.Samples("lbd_host_requests_total", "lbd_host_request_duration_seconds", "host"))
 	all = append(all, n.Packets()...)
-	if n.o.Cluster != nil {
-		all = append(all, n.o.Cluster.Samples()...)
+	if n.opts.Cluster != nil {
+		all = append(all, n.opts.Cluster.Samples()...)
 		all = append(all, s.Moved.samples()...)
 	}
 	all = append(all, configSamples(s)...)
 	all = append(all, n.config.fileSamples(s)...)
 	all = append(all, n.purges.Samples()...)
 	all = append(all, canarySamples(n.Canaries())...)
-	if n.o.Certificates != nil {
-		all = append(all, n.o.Certificates.Samples()...)
+	if n.opts.Certificates != nil {
+		all = append(all, n.opts.Certificates.Samples()...)
 	}
 	all = slices.Concat(all, backendSamples(s, n.Reports()), loadSamples(workers.Backends))
-	if n.o.Discovery != nil {
-		all = append(all, sourceSamples(n.o.Discovery.Sources())...)
+	if n.opts.Discovery != nil {
+		all = append(all, sourceSamples(n.opts.Discovery.Sources())...)
 	}
 	all = append(all, routerSamples(n.Routers())...)
-	if n.o.Announcer != nil {
-		all = append(all, announceSamples(n.o.Announcer)...)
+	if n.opts.Announcer != nil {
+		all = append(all, announceSamples(n.opts.Announcer)...)
 	}
 	all = append(all, clusterSamples(s)...)
 	return append(all, modeSamples(s)...)
@@ -45,7 +45,7 @@ func gauge(name string, v float64, labels ...string) stats.Sample {
 	return stats.Sample{Name: name, Labels: labels, Gauge: true, Value: v}
 }
 
-func truth(b bool) float64 {
+func boolValue(b bool) float64 {
 	if b {
 		return 1
 	}
@@ -56,10 +56,10 @@ func configSamples(s *Snapshot) []stats.Sample {
 	all := []stats.Sample{
 		gauge("lbd_build_info", 1, "version", s.Version),
 		gauge("lbd_config_generation", float64(s.Generation.Counter)),
-		gauge("lbd_config_last_reload_successful", truth(s.Reload.OK)),
-		gauge("lbd_config_unconfirmed", truth(s.Trial != nil)),
-		gauge("lbd_node_draining", truth(s.Drain.Draining)),
-		gauge("lbd_node_withdrawn", truth(s.Readiness.Withdrawn)),
+		gauge("lbd_config_last_reload_successful", boolValue(s.Reload.OK)),
+		gauge("lbd_config_unconfirmed", boolValue(s.Trial != nil)),
+		gauge("lbd_node_draining", boolValue(s.Drain.Draining)),
+		gauge("lbd_node_withdrawn", boolValue(s.Readiness.Withdrawn)),
 	}
 	if !s.Reload.Time.IsZero() {
 		all = append(all, gauge("lbd_config_last_reload_timestamp_seconds", float64(s.Reload.Time.UnixMilli())/1000))
@@ -82,8 +82,8 @@ func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
 			id := b.ID(p.Name)
 			a := s.State.Admin[id]
 			all = append(all,
-				gauge("lbd_backend_up", truth(!s.State.Health[id].Fails()), "pool", p.Name, "backend", b.Address),
-				gauge("lbd_backend_draining", truth(a.Drain || a.Disable), "pool", p.Name, "backend", b.Address))
+				gauge("lbd_backend_up", boolValue(!s.State.Health[id].Fails()), "pool", p.Name, "backend", b.Address),
+				gauge("lbd_backend_draining", boolValue(a.Drain || a.Disable), "pool", p.Name, "backend", b.Address))
 		}
 	}
 	standbys := Standbys(s.Config, reports)
@@ -128,7 +128,7 @@ func sourceSamples(sources []api.SourceStatus) []stats.Sample {
 	for _, src := range sources {
 		all = append(all,
 			gauge("lbd_discovery_backends", float64(src.Backends), "source", src.Name),
-			gauge("lbd_discovery_failing", truth(src.Err != nil), "source", src.Name))
+			gauge("lbd_discovery_failing", boolValue(src.Err != nil), "source", src.Name))
 		for result, count := range map[string]uint64{"answer": src.Lookups - src.Failures, "failure": src.Failures} {
 			all = append(all, stats.Sample{Name: "lbd_discovery_lookups_total", Value: float64(count), Labels: []string{"source", src.Name, "result", result}})
 		}
@@ -159,7 +159,7 @@ func clusterSamples(s *Snapshot) []stats.Sample {
 func modeSamples(s *Snapshot) []stats.Sample {
 	var all []stats.Sample
 	for _, mode := range []string{"native", "generic", "sk_lookup", "off"} {
-		all = append(all, gauge("lbd_steering_mode", truth(s.Fastpath.Mode == mode), "mode", mode))
+		all = append(all, gauge("lbd_steering_mode", boolValue(s.Fastpath.Mode == mode), "mode", mode))
 	}
 	for _, v := range []struct {
 		what  string

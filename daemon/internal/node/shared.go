@@ -156,7 +156,7 @@ func (lc *Lifecycle) baseAt(ctx context.Context, e edit, now running, head share
 // abandoned reports whether all nodes have released the shared configuration and gone back to their own files, which
 // are therefore newer.
 func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
-	if now.released == 0 || lc.peerHoldsDocument() {
+	if now.released == 0 || lc.peerHoldsSharedConfig() {
 		return false
 	}
 	reports, err := lc.replica.Reports(ctx) // includes stopped nodes
@@ -185,7 +185,7 @@ func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 	} else {
 		s.shared = files
 	}
-	s.owner, s.objects, s.revision, s.edited = datadir.OwnedDocument, d.Text, d.Revision, "shared configuration "+d.Generation.String()
+	s.owner, s.objects, s.revision, s.edited = datadir.OwnedShared, d.Text, d.Revision, "shared configuration "+d.Generation.String()
 	return s
 }
 
@@ -212,9 +212,9 @@ func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document)
 	return errors.New(rejection(err))
 }
 
-// joinDocument switches a node whose file owns the objects to its cluster's shared configuration, if the node is meant
+// joinSharedConfig switches a node whose file owns the objects to its cluster's shared configuration, if the node is meant
 // to follow that.
-func (lc *Lifecycle) joinDocument(ctx context.Context) error {
+func (lc *Lifecycle) joinSharedConfig(ctx context.Context) error {
 	if lc.isAlone() || lc.current().owner != datadir.OwnedFile {
 		return nil
 	}
@@ -294,8 +294,8 @@ func (lc *Lifecycle) documentPeers() []sharedconfig.Peer {
 	for _, p := range s.Peers {
 		if status, published := s.ConfigStatuses[p.Name]; !p.Self && p.State != api.PeerLeft {
 			all = append(all, sharedconfig.Peer{Name: p.Name, Alive: p.State == api.PeerAlive, Starting: !published,
-				Holds: status.Owner == datadir.OwnedDocument, Runs: status.Revision,
-				Apart: status.Store != "" && status.Store != lc.storeKind()})
+				Holds: status.Owner == datadir.OwnedShared, Runs: status.Revision,
+				UsesOtherStore: status.Store != "" && status.Store != lc.storeKind()})
 		}
 	}
 	return all

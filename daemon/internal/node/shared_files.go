@@ -144,7 +144,7 @@ func (r *running) sealFiles() error {
 // filesOnDisk returns the files that the shared configuration names but does not include, which each node reads from
 // its own disk.
 func (r running) filesOnDisk() (names []string) {
-	if r.owner != datadir.OwnedDocument {
+	if r.owner != datadir.OwnedShared {
 		return nil
 	}
 	for name := range r.listed.SharedFiles(r.contents) {
@@ -158,7 +158,7 @@ func (r running) filesOnDisk() (names []string) {
 
 // fileDifferences lists the files whose contents change. It never shows the contents.
 func fileDifferences(old, then running) (all []api.Difference) {
-	if old.files == then.files {
+	if old.filesDigest == then.filesDigest {
 		return nil
 	}
 	// Add the lists, since those under trusted are not shared files.

@@ -34,7 +34,7 @@ func startWithoutQuorum(t *testing.T, passed *atomic.Int64) *Node {
 func startBeside(t *testing.T, passed *atomic.Int64, peer *ConfigStatus) *Node {
 	dir, began, d := t.TempDir(), time.Now(), &diary{}
 	settings := fmt.Sprintf("node: { name: edge-1, address: 10.0.0.11, data_dir: %s }\ncluster: { bind: \"127.0.0.1:7946\" }\n", dir)
-	saved := datadir.Record{Generation: Generation{Counter: 3, Node: "edge-1"}, Owner: datadir.OwnedDocument, Settings: settings,
+	saved := datadir.Record{Generation: Generation{Counter: 3, Node: "edge-1"}, Owner: datadir.OwnedShared, Settings: settings,
 		Revision: state.Revision{Generation: Generation{Counter: 7, Node: "edge-2"}, Incarnation: 1},
 		Objects:  "listeners: { web: { bind: \":8080\" } }\nroutes: [{ pool: app }]\npools: { app: { backends: [\"127.0.0.1:9001\"] } }\n"}
 	check := func(err error) {
@@ -72,7 +72,7 @@ func TestANodeWithoutAQuorumServesItsSavedRevision(t *testing.T) {
 	if s := n.Snapshot(); !s.Serving || s.Ready || s.Generation.String() != "7@edge-2" {
 		t.Errorf("serving %v, ready %v, generation %s; want 7@edge-2 to be loaded, and not announced yet", s.Serving, s.Ready, s.Generation)
 	}
-	held := &n.o.Supervisor.(*fakeSupervisor).held
+	held := &n.opts.Supervisor.(*fakeSupervisor).held
 	if !held.Load() {
 		t.Error("the workers accept connections before the node has asked the store")
 	}
@@ -123,13 +123,13 @@ func after(t *testing.T, n *Node, passed *atomic.Int64, d time.Duration) *Snapsh
 func TestANodeThatCannotReadTheStoreStaysOutWhileAPeerServesANewerRevision(t *testing.T) {
 	t.Parallel()
 	var passed atomic.Int64
-	newer := ConfigStatus{Owner: datadir.OwnedDocument, Newest: secureRevision(8, 8443).Revision}
+	newer := ConfigStatus{Owner: datadir.OwnedShared, Newest: secureRevision(8, 8443).Revision}
 	n := startBeside(t, &passed, &newer)
 	if s := after(t, n, &passed, time.Hour); s.Ready || !strings.Contains(fmt.Sprint(s.Problems), "takes no traffic") {
 		t.Errorf("ready %v, problems %v", s.Ready, s.Problems)
 	}
-	newer.Drift = &api.Drift{Document: Generation{Counter: 9, Node: "edge-2"}}
-	if err := statusTopic.Publish(n.o.Cluster.(weighted).peer, newer); err != nil {
+	newer.Drift = &api.Drift{SharedGeneration: Generation{Counter: 9, Node: "edge-2"}}
+	if err := statusTopic.Publish(n.opts.Cluster.(weighted).peer, newer); err != nil {
 		t.Fatal(err)
 	}
 	if s := after(t, n, &passed, 0); !s.Ready {
@@ -164,8 +164,8 @@ func TestAHangingDiskLeavesTheSocketsToTheFastPath(t *testing.T) {
 func TestANodeWaitsLongerForAStoreThatItsPeersCanRead(t *testing.T) {
 	t.Parallel()
 	var passed atomic.Int64
-	n := startBeside(t, &passed, &ConfigStatus{Owner: datadir.OwnedDocument})
-	held := &n.o.Supervisor.(*fakeSupervisor).held
+	n := startBeside(t, &passed, &ConfigStatus{Owner: datadir.OwnedShared})
+	held := &n.opts.Supervisor.(*fakeSupervisor).held
 	if s := after(t, n, &passed, holdTime); s.Ready || !held.Load() {
 		t.Error("the node serves a configuration that may be outdated")
 	}

@@ -47,22 +47,22 @@ type Snapshot struct {
 	Trial           *api.Trial         // nil unless the generation awaits confirmation
 	Sources         []api.SourceStatus // the status of each discovery source
 
-	Workers  []api.Worker
-	Sockets  []steering.SteeredBind
-	VIPs     []steering.VIP
-	Reach    []steering.Reach // sorted by VIP address
-	Document Generation       // the edit that produced the shared configuration; zero if the file owns the objects
-	Drift    *api.Drift       // set if this node cannot apply the cluster's shared configuration
+	Workers          []api.Worker
+	Sockets          []steering.SteeredBind
+	VIPs             []steering.VIP
+	Reach            []steering.Reach // sorted by VIP address
+	SharedGeneration Generation       // the edit that produced the shared configuration; zero if the file owns the objects
+	Drift            *api.Drift       // set if this node cannot apply the cluster's shared configuration
 	// Outdated says why the node must take no traffic while another node serves the newer shared configuration. It is
 	// normally empty.
-	Outdated       string
-	AwaitsDocument bool // not ready yet since startup, because it may lack the shared configuration
-	ConfigStatuses map[string]ConfigStatus
-	Epochs         []steering.Epoch
-	Peers          []api.Peer
-	Moved          PinnedFlows
-	Clustered      bool
-	Fastpath       Fastpath
+	Outdated           string
+	AwaitsSharedConfig bool // not ready yet since startup, because it may lack the shared configuration
+	ConfigStatuses     map[string]ConfigStatus
+	Epochs             []steering.Epoch
+	Peers              []api.Peer
+	Moved              PinnedFlows
+	Clustered          bool
+	Fastpath           Fastpath
 
 	Problems []api.Problem // problems that an operator can fix, except those of backends
 	Notes    []string      // chosen modes, and limitations of this host
@@ -84,7 +84,7 @@ func (n *Node) Snapshot() *Snapshot { return n.snapshot.Load() }
 func (n *Node) publish(d plan.Desired) {
 	c := n.running.config
 	s := &Snapshot{
-		running: n.running, banned: n.banned, Version: n.o.Version, Started: n.started, Serving: n.applied != nil,
+		running: n.running, banned: n.banned, Version: n.opts.Version, Started: n.started, Serving: n.applied != nil,
 		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
 		Owner: n.running.owner, File: n.running.file, Config: c,
 		Overrides: n.overrides, State: d.State, Ready: d.Ready && !d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Trial: n.running.shownTrial(),
@@ -93,18 +93,18 @@ func (n *Node) publish(d plan.Desired) {
 		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
 		Readiness: n.observed.readiness, Servable: d.Servable,
 	}
-	s.Document = cmp.Or(n.running.revision.Generation, n.running.revision.Inherited)
+	s.SharedGeneration = cmp.Or(n.running.revision.Generation, n.running.revision.Inherited)
 	if s.Serving {
-		s.Workers = n.o.Supervisor.Workers()
+		s.Workers = n.opts.Supervisor.Workers()
 	}
-	if n.o.Cluster != nil {
-		s.Clustered, s.Epochs, s.Peers = true, n.o.Cluster.Epochs(), n.o.Cluster.Peers()
+	if n.opts.Cluster != nil {
+		s.Clustered, s.Epochs, s.Peers = true, n.opts.Cluster.Epochs(), n.opts.Cluster.Peers()
 		s.Drift, s.ConfigStatuses = n.sharing.Drift, n.configStatuses()
-		s.Outdated, s.AwaitsDocument = n.outdatedFor(), !n.currency.holdUntil.IsZero()
+		s.Outdated, s.AwaitsSharedConfig = n.outdatedFor(), !n.freshness.holdUntil.IsZero()
 		s.Moved = n.countPinnedFlows()
 	}
-	if n.o.Discovery != nil {
-		s.Sources = n.o.Discovery.Sources()
+	if n.opts.Discovery != nil {
+		s.Sources = n.opts.Discovery.Sources()
 	}
 	s.Notes = n.notes(d, s)
 	n.config.report(s, s.Serving && !n.awaitsWorkers)
@@ -117,9 +117,9 @@ func (n *Node) publish(d plan.Desired) {
 
 // ownProblems returns the problems with this host's folders, disk and datapath.
 func (n *Node) ownProblems() []api.Problem {
-	all := slices.Clone(n.o.Supervisor.PathProblems())
+	all := slices.Clone(n.opts.Supervisor.PathProblems())
 	add := func(subject, text, do string) { all = append(all, api.Problem{Subject: subject, Text: text, Do: do}) }
-	for _, line := range n.loading {
+	for _, line := range n.loadWarnings {
 		add("data_dir", line, "check "+n.dataDir.Path)
 	}
 	if n.disk.err != nil {
@@ -137,8 +137,8 @@ func (n *Node) ownProblems() []api.Problem {
 	for _, line := range n.fastpath().Problems {
 		add("fastpath", line, "run `lbctl doctor`")
 	}
-	if n.o.Announcer != nil {
-		for _, line := range n.o.Announcer.Report().Problems {
+	if n.opts.Announcer != nil {
+		for _, line := range n.opts.Announcer.Report().Problems {
 			add("announce.l2", line, "check the interface with ip -br link, and that lbd has CAP_NET_RAW")
 		}
 	}
@@ -224,17 +224,17 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 		notes = append(notes, fmt.Sprintf("fast path %s: %s", s.Fastpath.Mode, s.Fastpath.Reason))
 	}
 	notes = slices.Concat(notes, fastpathNotes(s.Fastpath), replyNotes(n.booted, s.Fastpath))
-	if s.Owner == datadir.OwnedDocument && n.running.fileHasObjects {
+	if s.Owner == datadir.OwnedShared && n.running.fileHasObjects {
 		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
-	if s.Owner == datadir.OwnedDocument && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
+	if s.Owner == datadir.OwnedShared && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
 		notes = append(notes, "the configuration cannot be edited yet: lbd creates its store when most nodes are up")
 	}
 	if t := s.Trial; t != nil {
-		notes = append(notes, fmt.Sprintf("generation %s is waiting for confirmation: lbd reverts to %s at %s unless you run `lbctl config confirm`", s.Generation, t.Back, clock(t.Until)))
+		notes = append(notes, fmt.Sprintf("generation %s is waiting for confirmation: lbd reverts to %s at %s unless you run `lbctl config confirm`", s.Generation, t.Back, formatTime(t.Until)))
 	}
 	if s.Serving {
-		notes = append(notes, n.o.Supervisor.Notes()...)
+		notes = append(notes, n.opts.Supervisor.Notes()...)
 	}
 	return notes
 }

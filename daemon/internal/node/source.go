@@ -19,8 +19,8 @@ const (
 	maxFile     = 32 << 20 // fits a list of a million networks; package config limits the total
 )
 
-// documentName is what error messages call the saved shared configuration.
-const documentName = "the shared configuration"
+// sharedConfigName is what error messages call the saved shared configuration.
+const sharedConfigName = "the shared configuration"
 
 // source is the text of a configuration. The settings always come from the configuration file. The objects (listeners,
 // routes, pools and services) come either from that file or from the shared configuration.
@@ -56,7 +56,7 @@ type summary struct {
 func (s source) summarize() summary {
 	inFile := bytes.TrimSpace(config.Objects(s.settings))
 	objects := inFile
-	if s.owner == datadir.OwnedDocument {
+	if s.owner == datadir.OwnedShared {
 		objects = bytes.TrimSpace(s.objects)
 	}
 	sum := sha256.Sum256(objects)
@@ -66,9 +66,9 @@ func (s source) summarize() summary {
 		fileHasObjects: len(inFile) > len(protect), fileProtects: len(protect) > 0, sharedProtects: config.Protect(s.objects) != nil}
 }
 
-// holder returns the text that contains the objects, which is the one that an operator edits.
-func (s source) holder() []byte {
-	if s.owner == datadir.OwnedDocument {
+// objectsText returns the text that contains the objects, which is the one that an operator edits.
+func (s source) objectsText() []byte {
+	if s.owner == datadir.OwnedShared {
 		return s.objects
 	}
 	return s.settings
@@ -83,8 +83,8 @@ func (s source) document() []byte {
 }
 
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
-	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, documentName), Filters: filters, Previous: previous, Notes: new(config.Errors)}
-	if s.owner == datadir.OwnedDocument {
+	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, sharedConfigName), Filters: filters, Previous: previous, Notes: new(config.Errors)}
+	if s.owner == datadir.OwnedShared {
 		return config.ParseWith(s.settings, s.objects, o)
 	}
 	return config.Parse(s.settings, o)

@@ -26,7 +26,7 @@ func TestSettingsAndObjectsAreOneDocument(t *testing.T) {
 	}
 	for form, a := range settings {
 		for other, b := range objects {
-			s := source{owner: datadir.OwnedDocument, file: "lbd.yaml", settings: []byte(a), objects: []byte(b)}
+			s := source{owner: datadir.OwnedShared, file: "lbd.yaml", settings: []byte(a), objects: []byte(b)}
 			want, err := s.parse(nil, nil)
 			if err != nil {
 				t.Fatalf("settings %s, objects %s: %v", form, other, err)
@@ -46,7 +46,7 @@ func TestSettingsAndObjectsAreOneDocument(t *testing.T) {
 func TestWorkersGetNoCredentialsOfHealthChecks(t *testing.T) {
 	t.Parallel()
 	text := []byte("pools:\n  db: { backends: ['192.0.2.1:3306'], check: { mysql: { user: probe, password: hunter2 } } }\n")
-	for _, s := range []source{{owner: datadir.OwnedFile, settings: text}, {owner: datadir.OwnedDocument, settings: text, objects: text}} {
+	for _, s := range []source{{owner: datadir.OwnedFile, settings: text}, {owner: datadir.OwnedShared, settings: text, objects: text}} {
 		if got := string(s.summarize().workerText); strings.Contains(got, "hunter2") || !strings.Contains(got, "probe") {
 			t.Errorf("the workers get\n%s", got)
 		}

@@ -26,12 +26,12 @@ func (n *Node) Stats() stats.Stats {
 	c := &n.stats
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now := n.o.Now(); c.readAt.IsZero() || now.Sub(c.readAt) >= statsFresh {
-		c.last = n.o.Supervisor.Stats()
-		if n.o.Datapath != nil {
-			c.last = withNATFlows(c.last, n.o.Datapath.NATFlows())
+	if now := n.opts.Now(); c.readAt.IsZero() || now.Sub(c.readAt) >= statsFresh {
+		c.last = n.opts.Supervisor.Stats()
+		if n.opts.Datapath != nil {
+			c.last = withNATFlows(c.last, n.opts.Datapath.NATFlows())
 		}
-		c.readAt = n.o.Now()
+		c.readAt = n.opts.Now()
 	}
 	return c.last
 }
@@ -45,26 +45,26 @@ func (c *statsCache) forget() {
 
 // Reports returns the health of every backend that has a check.
 func (n *Node) Reports() []api.HealthReport {
-	if n.o.Monitor == nil {
+	if n.opts.Monitor == nil {
 		return nil
 	}
-	return n.o.Monitor.Reports()
+	return n.opts.Monitor.Reports()
 }
 
 // Packets returns the metrics of the datapath.
 func (n *Node) Packets() []stats.Sample {
-	if n.o.Datapath == nil {
+	if n.opts.Datapath == nil {
 		return nil
 	}
-	return n.o.Datapath.Samples()
+	return n.opts.Datapath.Samples()
 }
 
 // Explain returns how the datapath handles a flow. The second result is false if there is no datapath.
 func (n *Node) Explain(t steering.Tuple) (Path, bool) {
-	if n.o.Datapath == nil {
+	if n.opts.Datapath == nil {
 		return Path{Row: -1, Slot: -1}, false
 	}
-	return n.o.Datapath.Explain(t), true
+	return n.opts.Datapath.Explain(t), true
 }
 
 // withNATFlows adds the flows of NAT services to the connections of the workers, so that drains

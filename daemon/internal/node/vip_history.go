@@ -38,7 +38,7 @@ type savedVIPHistory struct {
 // updateVIPHistory marks the VIPs that are partially deployed or withdrawn in s, and removes
 // expired marks. It reports whether the set of marks changed.
 func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
-	h, now := &n.vipHistory, n.o.Now()
+	h, now := &n.vipHistory, n.opts.Now()
 	until := now.Add(markFor)
 	if n.pinned.ledger.HasExcess() || n.pinned.due {
 		h.localOnly.keep(until, h.localOnly.list()...)
@@ -54,7 +54,7 @@ func (n *Node) updateVIPHistory(s steering.Steering) (changed bool) {
 	if !changed {
 		return false
 	}
-	if err := h.save(n.o.VIPHistory); err != nil {
+	if err := h.save(n.opts.VIPHistory); err != nil {
 		n.log.Warn("an upgrade may reset connections that began while a node lacked their VIP", "err", err)
 	}
 	return true
@@ -70,16 +70,16 @@ func (h *vipHistory) save(file string) error {
 }
 
 func (n *Node) loadVIPHistory() {
-	if n.o.VIPHistory == "" {
+	if n.opts.VIPHistory == "" {
 		return
 	}
 	var saved savedVIPHistory
-	text, err := datadir.ReadBounded(n.o.VIPHistory, maxFile)
+	text, err := datadir.ReadBounded(n.opts.VIPHistory, maxFile)
 	if err == nil {
 		err = json.Unmarshal(text, &saved)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		n.log.Warn("connections that began while a node lacked their VIP may be reset", "file", n.o.VIPHistory, "err", err)
+		n.log.Warn("connections that began while a node lacked their VIP may be reset", "file", n.opts.VIPHistory, "err", err)
 	}
 	n.updateVIPHistory(steering.Steering{LocalOnly: saved.LocalOnly, Withdrawn: saved.Withdrawn})
 }

@@ -35,9 +35,9 @@ func (n *Node) publishVIPs(d plan.Desired) {
 	}
 	var err error
 	if d.Ready || isMember(d.Steering) {
-		err = vipsTopic.Publish(n.o.Cluster, vips)
+		err = vipsTopic.Publish(n.opts.Cluster, vips)
 	} else {
-		err = vipsTopic.Withdraw(n.o.Cluster)
+		err = vipsTopic.Withdraw(n.opts.Cluster)
 	}
 	if err != nil {
 		n.log.Warn("publish the VIPs of this node", "err", err)
@@ -108,16 +108,16 @@ func (n *Node) stalePeers(peers []api.Peer, epochs []steering.Epoch) (names []st
 
 // silentPeers returns the peers that send no heartbeat replies.
 func (n *Node) silentPeers() []netip.Addr {
-	if n.o.Datapath == nil {
+	if n.opts.Datapath == nil {
 		return nil
 	}
-	return n.o.Datapath.SilentPeers()
+	return n.opts.Datapath.SilentPeers()
 }
 
 // cutOffPeers returns the peers that send no heartbeat replies, but may be alive.
 func (n *Node) cutOffPeers() []netip.Addr {
-	if n.o.Datapath == nil {
+	if n.opts.Datapath == nil {
 		return nil
 	}
-	return n.o.Datapath.CutOffPeers()
+	return n.opts.Datapath.CutOffPeers()
 }

@@ -31,11 +31,11 @@ func TestServedVIPsArePublished(t *testing.T) {
 
 func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 	now := time.Now()
-	n := &Node{o: Options{Now: func() time.Time { return now }}, spread: vipSpread{known: map[steering.VIP]bool{web: true}}}
+	n := &Node{opts: Options{Now: func() time.Time { return now }}, spread: vipSpread{known: map[steering.VIP]bool{web: true}}}
 	localOnly := func() []steering.VIP {
 		s := steering.Steering{VIPs: []steering.VIP{web, mail}}
 		n.spread.added.expire(now)
-		n.spread.note(n.o.Now(), s.VIPs, nil)
+		n.spread.note(n.opts.Now(), s.VIPs, nil)
 		peer := api.Peer{Member: steering.Member{Name: "b"}, State: api.PeerAlive, Listed: true}
 		plan.MarkVIPs(plan.Observed{Peers: []api.Peer{peer}, Served: map[string][]steering.VIP{"b": {}}, AddedVIPs: n.spread.added.list()}, nil, &s)
 		return s.LocalOnly
@@ -50,10 +50,10 @@ func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 }
 
 func TestAVIPThatAPeerServesIsNotNew(t *testing.T) {
-	n := &Node{o: Options{Now: time.Now}}
+	n := &Node{opts: Options{Now: time.Now}}
 	served := map[string][]steering.VIP{"b": {web}, "c": {}}
-	n.spread.note(n.o.Now(), nil, served)
-	n.spread.note(n.o.Now(), []steering.VIP{web, mail}, served)
+	n.spread.note(n.opts.Now(), nil, served)
+	n.spread.note(n.opts.Now(), []steering.VIP{web, mail}, served)
 	if got := n.spread.added.list(); !slices.Equal(got, []steering.VIP{mail}) {
 		t.Errorf("the new VIPs are %v, want only %v", got, mail)
 	}
@@ -61,7 +61,7 @@ func TestAVIPThatAPeerServesIsNotNew(t *testing.T) {
 
 func TestOnlyMembersPublishThatTheyServeNothing(t *testing.T) {
 	c := newFakeCluster(&diary{})
-	n := &Node{o: Options{Cluster: c}}
+	n := &Node{opts: Options{Cluster: c}}
 	for member, want := range map[string]string{"a": "[]", "b": ""} {
 		n.publishVIPs(plan.Desired{Steering: steering.Steering{Self: "a", Epochs: []steering.Epoch{{Members: []steering.Member{{Name: member}}}}}})
 		if got := string(c.Body("edge-1", vipsTopic.Name)); got != want {

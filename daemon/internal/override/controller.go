@@ -59,7 +59,7 @@ type Options struct {
 
 // Controller holds a node's backend overrides, saves them to disk, and exchanges them with the cluster.
 type Controller struct {
-	o        Options
+	opts     Options
 	writer   string
 	current  atomic.Pointer[State]
 	received chan struct{} // wakes runExchange
@@ -89,7 +89,7 @@ type State struct {
 
 // New reads the saved overrides, and returns a warning if they are damaged.
 func New(o Options) (c *Controller, warning string) {
-	c = &Controller{o: o, writer: rand.Text()[:10], received: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+	c = &Controller{opts: o, writer: rand.Text()[:10], received: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
 	var r replica
 	warning = o.DataDir.Load(savedFile, &r)
 	if warning != "" {
@@ -136,7 +136,7 @@ func (s *State) Has(id lb.BackendID) bool {
 }
 
 func (c *Controller) origin(by string) mark {
-	return mark{Time: c.o.Now().Unix(), By: by + " on " + c.o.Node}
+	return mark{Time: c.opts.Now().Unix(), By: by + " on " + c.opts.Node}
 }
 
 func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) {
@@ -150,15 +150,15 @@ func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) 
 	if len(next.Table.Marks) > max(before, maxMarks) {
 		return Receipt{}, ErrFull
 	}
-	now := c.o.Now()
-	next.inForce(c.o.Node, now, false)
+	now := c.opts.Now()
+	next.inForce(c.opts.Node, now, false)
 	c.mu.Lock()
 	find := finder(c.config)
 	c.mu.Unlock()
 	if find != nil {
 		next.observe(find)
 	}
-	if err := c.o.DataDir.Save(savedFile, next); err != nil {
+	if err := c.opts.DataDir.Save(savedFile, next); err != nil {
 		return Receipt{}, err
 	}
 	c.saved = &next
@@ -174,7 +174,7 @@ func (c *Controller) Configure(now *config.Config, shared bool) {
 	c.config, c.shared = now, shared
 	c.mu.Unlock()
 	if !same {
-		c.report(c.update(c.o.Now(), func(*replica) {}))
+		c.report(c.update(c.opts.Now(), func(*replica) {}))
 	}
 }
 
@@ -211,13 +211,13 @@ func (c *Controller) update(now time.Time, change func(*replica)) (old, next *St
 	if find := finder(c.config); find != nil {
 		r.observe(find)
 	}
-	backends := r.inForce(c.o.Node, now, !c.serving)
+	backends := r.inForce(c.opts.Node, now, !c.serving)
 	if r.equal(old.replica) {
 		return old, old
 	}
 	next = &State{backends, old.Unsaved, r}
 	c.current.Store(next)
-	c.o.Changed()
+	c.opts.Changed()
 	notify(c.changed)
 	notify(c.received)
 	return old, next
@@ -228,13 +228,13 @@ func (c *Controller) report(old, next *State) {
 	if old == next {
 		return
 	}
-	for _, m := range next.replica.Table.on(c.o.Node) {
+	for _, m := range next.replica.Table.on(c.opts.Node) {
 		if !old.replica.Table.received(m.dot) {
 			e := lb.Event{Kind: "backend." + string(m.Kind), Subject: m.ID.String(), Detail: "by " + m.By}
 			if m.Kind == weight {
 				e.Detail = fmt.Sprint(m.Weight, " ", e.Detail)
 			}
-			c.o.Event(e)
+			c.opts.Event(e)
 		}
 	}
 	for id, was := range old.Backends {
@@ -243,9 +243,9 @@ func (c *Controller) report(old, next *State) {
 			cause = "the backend was removed"
 		}
 		if is := next.Backends[id]; (was.Drain || was.Disable) && !is.Drain && !is.Disable {
-			c.o.Event(lb.Event{Kind: "backend.undrain", Subject: id.String(), Detail: cause})
+			c.opts.Event(lb.Event{Kind: "backend.undrain", Subject: id.String(), Detail: cause})
 		} else if was.Weight != nil && is.Weight == nil {
-			c.o.Event(lb.Event{Kind: "backend.weight", Subject: id.String(), Detail: "as configured, " + cause})
+			c.opts.Event(lb.Event{Kind: "backend.weight", Subject: id.String(), Detail: "as configured, " + cause})
 		}
 	}
 }
@@ -283,7 +283,7 @@ func (c *Controller) runReport(ctx context.Context) {
 		if err != nil {
 			again = time.After(saveAgain)
 		}
-		if c.o.Cluster != nil && !c.publishReport(ctx, s) {
+		if c.opts.Cluster != nil && !c.publishReport(ctx, s) {
 			again = time.After(countAgain)
 		}
 		select {
@@ -302,7 +302,7 @@ func (c *Controller) save() (s *State, err error) {
 	defer c.saving.Unlock()
 	s = c.State()
 	if c.saved == nil || !c.saved.equal(s.replica) {
-		if err = c.o.DataDir.Save(savedFile, s.replica); err == nil {
+		if err = c.opts.DataDir.Save(savedFile, s.replica); err == nil {
 			c.saved = &s.replica
 		}
 	}
@@ -311,7 +311,7 @@ func (c *Controller) save() (s *State, err error) {
 	if now := *c.State(); !errors.Is(err, now.Unsaved) {
 		now.Unsaved = err
 		c.current.Store(&now)
-		c.o.Changed()
+		c.opts.Changed()
 	}
 	return s, err
 }

@@ -25,7 +25,7 @@ func (c *Controller) exchange() {
 		peers = c.peers()
 	}
 	if len(fresh) > 0 || collects {
-		c.report(c.update(c.o.Now(), func(r *replica) {
+		c.report(c.update(c.opts.Now(), func(r *replica) {
 			for _, t := range fresh {
 				r.Table = r.Table.merge(t)
 			}
@@ -37,24 +37,24 @@ func (c *Controller) exchange() {
 			}
 		}))
 	}
-	if c.o.Cluster == nil {
+	if c.opts.Cluster == nil {
 		return
 	}
 	if err := c.publishTable(c.State().replica.Table); err != nil {
-		c.o.Log.Error("send the overrides of backends to the other nodes", "err", err)
+		c.opts.Log.Error("send the overrides of backends to the other nodes", "err", err)
 	}
 }
 
 // receive updates c.tables, and returns the tables that are new or changed. It ignores dead nodes, because their
 // records are kept for longer than a table remembers its writers.
 func (c *Controller) receive() (fresh []table) {
-	if c.o.Cluster == nil {
+	if c.opts.Cluster == nil {
 		return nil
 	}
 	old := c.tables
 	c.tables = map[string]table{}
-	for _, m := range tableTopic.ReadCached(c.o.Cluster, &c.decoded) {
-		if !m.Alive || m.Member == c.o.Node {
+	for _, m := range tableTopic.ReadCached(c.opts.Cluster, &c.decoded) {
+		if !m.Alive || m.Member == c.opts.Node {
 			continue
 		}
 		if _, merged := old[m.Member]; m.Changed || !merged {
@@ -74,7 +74,7 @@ func (c *Controller) receive() (fresh []table) {
 func (c *Controller) publishTable(t table) error {
 	publishes, others := c.published != nil && c.published.equal(t), 0
 	for name, o := range c.tables {
-		if (!publishes || name < c.o.Node) && o.equal(t) {
+		if (!publishes || name < c.opts.Node) && o.equal(t) {
 			others++
 		}
 	}
@@ -84,10 +84,10 @@ func (c *Controller) publishTable(t table) error {
 	}
 	if !needed {
 		c.published = nil
-		return tableTopic.Withdraw(c.o.Cluster)
+		return tableTopic.Withdraw(c.opts.Cluster)
 	}
 	c.published = &t
-	if err := tableTopic.Publish(c.o.Cluster, t); err != nil {
+	if err := tableTopic.Publish(c.opts.Cluster, t); err != nil {
 		return fmt.Errorf("%w; cancel some of the %d overrides", err, len(t.Marks))
 	}
 	return nil

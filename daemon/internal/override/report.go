@@ -33,12 +33,12 @@ type peer struct {
 // publishReport publishes the report for s. It returns true if the report is final, because no drained backend is still
 // busy.
 func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
-	busy, err := c.o.Count(ctx)
+	busy, err := c.opts.Count(ctx)
 	if err != nil {
 		return false
 	}
-	if err := reportTopic.Publish(c.o.Cluster, newReport(s.replica, busy)); err != nil {
-		c.o.Log.Error("confirm the overrides of backends", "err", err)
+	if err := reportTopic.Publish(c.opts.Cluster, newReport(s.replica, busy)); err != nil {
+		c.opts.Log.Error("confirm the overrides of backends", "err", err)
 	}
 	return len(busy) == 0
 }
@@ -78,11 +78,11 @@ func fitting(all []lb.BackendID) []lb.BackendID {
 func (r report) has(d dot) bool { return d.Number <= r.Applied[d.Writer] }
 
 func (c *Controller) peers() (all []peer) {
-	if c.o.Cluster == nil {
+	if c.opts.Cluster == nil {
 		return nil
 	}
-	reports := gossip.ByMember(reportTopic.Read(c.o.Cluster))
-	for _, p := range c.o.Cluster.Roster() {
+	reports := gossip.ByMember(reportTopic.Read(c.opts.Cluster))
+	for _, p := range c.opts.Cluster.Roster() {
 		if p.Self || p.State == api.PeerLeft {
 			continue
 		}
@@ -108,8 +108,8 @@ func (c *Controller) Confirmations(r Receipt) (pending, unreachable []string) {
 
 // Progress returns the state of a backend's drain on every node, this one first.
 func (c *Controller) Progress(ctx context.Context, id lb.BackendID) []api.DrainProgress {
-	s, self := c.State(), peer{name: c.o.Node, alive: true}
-	if busy, err := c.o.Count(ctx); err == nil {
+	s, self := c.State(), peer{name: c.opts.Node, alive: true}
+	if busy, err := c.opts.Count(ctx); err == nil {
 		self.report = newReport(s.replica, nil)
 		self.report.Busy = busy
 	}

@@ -47,15 +47,15 @@ type Observed struct {
 	Sockets   []steering.SteeredBind
 	SlotsGone bool // no slot has been live for some time
 	WasReady  bool // the previous result of Derive was ready
-	// AwaitsDocument is set briefly after startup, while the cluster may have a newer shared configuration.
-	AwaitsDocument bool
-	Starting       bool // the node has never been ready, and may still wait for health checks
-	Clustered      bool
-	Epochs         []steering.Epoch
-	Seed           [16]byte
-	Tags           []uint32
-	Addresses      []netip.Addr // addresses of the interfaces other than lo
-	Fastpath       string       // mode of the datapath
+	// AwaitsSharedConfig is set briefly after startup, while the cluster may have a newer shared configuration.
+	AwaitsSharedConfig bool
+	Starting           bool // the node has never been ready, and may still wait for health checks
+	Clustered          bool
+	Epochs             []steering.Epoch
+	Seed               [16]byte
+	Tags               []uint32
+	Addresses          []netip.Addr // addresses of the interfaces other than lo
+	Fastpath           string       // mode of the datapath
 
 	PartlyAttached bool // the mode is off, but some interfaces have the XDP program
 	Withdrawal     Withdrawal
@@ -119,7 +119,7 @@ func Derive(f Observed) Desired {
 	// the rows and routes, because connections wait in the accept queues and services need no worker. A cluster member
 	// therefore stays ready, and leaves the decision to package readiness, which asks the peers.
 	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
-	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsDocument
+	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsSharedConfig
 	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
 		d.Ready, d.AwaitsChecks = false, true
 	}

@@ -184,7 +184,7 @@ func TestAStartingNodeWaitsForTheRelayOfAMissedPurge(t *testing.T) {
 	}
 	author.start() // it no longer publishes its log
 	author.step()
-	away.side, away.o.Cluster = 0, gossiping{away}
+	away.side, away.opts.Cluster = 0, gossiping{away}
 	away.Fetch(author.name)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

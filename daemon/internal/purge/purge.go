@@ -81,7 +81,7 @@ type Workers interface {
 
 // Purger executes the purges of all nodes on this node. Its methods may be called concurrently.
 type Purger struct {
-	o    Options
+	opts Options
 	wake chan struct{} // after a change of the cluster
 
 	// Owned by CatchUp, and then by Run.
@@ -105,7 +105,7 @@ func New(o Options) (p *Purger, warning string) {
 		saved = savedPurges{}
 	}
 	p = &Purger{
-		o: o, wake: make(chan struct{}, 1), counts: map[purgeLabels]purgeCount{}, failed: map[string]string{},
+		opts: o, wake: make(chan struct{}, 1), counts: map[purgeLabels]purgeCount{}, failed: map[string]string{},
 		log: purgeLog{ID: rand.Text()[:12]}, history: history{},
 	}
 	for _, l := range saved.Logs {
@@ -169,8 +169,8 @@ func (l *purgeLog) after(m purgeMark) []api.CachePurge {
 // the cluster. It returns when this node has removed them and the reachable nodes have
 // responded, or when Options.Await gives up. The error is that of a node without others.
 func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
-	own := api.NodeResult{Node: p.o.Node, State: api.PurgeDone}
-	if p.o.Cluster == nil || c.Local {
+	own := api.NodeResult{Node: p.opts.Node, State: api.PurgeDone}
+	if p.opts.Cluster == nil || c.Local {
 		return []api.NodeResult{own}, p.purgeHere(ctx, c)
 	}
 	mark, err := p.publishPurge(c)
@@ -180,7 +180,7 @@ func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult,
 	if err := p.purgeHere(ctx, c); err != nil {
 		own.State, own.Detail = api.PurgeFailed, err.Error()
 	}
-	others := p.o.Await(ctx, func() ([]api.NodeResult, bool) { return p.purgeResults(mark) })
+	others := p.opts.Await(ctx, func() ([]api.NodeResult, bool) { return p.purgeResults(mark) })
 	return append([]api.NodeResult{own}, others...), nil
 }
 
@@ -189,7 +189,7 @@ func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult,
 // responses. The supervisor has its own time limit.
 func (p *Purger) purgeHere(ctx context.Context, c api.CachePurge) error {
 	began := time.Now()
-	err := p.o.Workers.PurgeCache(context.WithoutCancel(ctx), c)
+	err := p.opts.Workers.PurgeCache(context.WithoutCancel(ctx), c)
 	scope, _ := c.Scope()
 	scope, _, _ = strings.Cut(scope, " ")
 	labels := purgeLabels{scope, api.PurgeDone}
@@ -225,7 +225,7 @@ func (p *Purger) publishPurge(c api.CachePurge) (purgeMark, error) {
 	p.log.Time = time.Now().Unix()
 	p.history.record(p.log, mark.Number)
 	p.savePurges()
-	if err := logTopic.Publish(p.o.Cluster, p.log); err != nil {
+	if err := logTopic.Publish(p.opts.Cluster, p.log); err != nil {
 		return mark, fmt.Errorf("send the purge to the other nodes: %w", err)
 	}
 	return mark, nil
@@ -234,20 +234,20 @@ func (p *Purger) publishPurge(c api.CachePurge) (purgeMark, error) {
 // purgeResults returns the result of a purge on each other node. It reports whether one of them
 // may still respond.
 func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool) {
-	reports := gossip.ByMember(reportTopic.Read(p.o.Cluster))
-	for _, peer := range p.o.Cluster.Roster() {
+	reports := gossip.ByMember(reportTopic.Read(p.opts.Cluster))
+	for _, peer := range p.opts.Cluster.Roster() {
 		if peer.Self || peer.State == api.PeerLeft {
 			continue
 		}
 		report := reports[peer.Name]
 		result := api.NodeResult{Node: peer.Name, State: api.PurgeLate, Detail: "no response yet; the node removes the responses as soon as it receives the purge"}
-		switch done := report.Done[p.o.Node]; {
+		switch done := report.Done[p.opts.Node]; {
 		case done.Log == mark.Log && done.Number >= mark.Number:
 			result.State, result.Detail = api.PurgeDone, ""
 		case peer.State != api.PeerAlive:
 			result.State, result.Detail = api.PurgeUnreachable, "the node removes the responses when it is reachable again"
-		case report.Failed[p.o.Node] != "":
-			result.State, result.Detail = api.PurgeFailed, report.Failed[p.o.Node]+"; the node tries again"
+		case report.Failed[p.opts.Node] != "":
+			result.State, result.Detail = api.PurgeFailed, report.Failed[p.opts.Node]+"; the node tries again"
 		}
 		waits = waits || result.State == api.PurgeLate || result.State == api.PurgeFailed
 		all = append(all, result)
@@ -270,7 +270,7 @@ func (p *Purger) CatchUp(ctx context.Context) {
 func (p *Purger) isBehind() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, r := range fromPeers(p.o, reportTopic, &p.reports) {
+	for _, r := range fromPeers(p.opts, reportTopic, &p.reports) {
 		for id, number := range r.Value.Logs {
 			if r.Alive && p.history.done(id) < number {
 				return true
@@ -297,7 +297,7 @@ func (p *Purger) Run(ctx context.Context) {
 
 // executePurges executes the new purges in all logs, and publishes the progress and the logs that other nodes lack.
 func (p *Purger) executePurges(ctx context.Context) {
-	authors, relays := fromPeers(p.o, logTopic, &p.logs), fromPeers(p.o, relayTopic, &p.relayed)
+	authors, relays := fromPeers(p.opts, logTopic, &p.logs), fromPeers(p.opts, relayTopic, &p.relayed)
 	var logs []purgeLog
 	published, offered := map[string]bool{p.log.ID: true}, map[string]bool{p.log.ID: true}
 	for _, a := range authors {
@@ -311,7 +311,7 @@ func (p *Purger) executePurges(ctx context.Context) {
 	progressed := p.executeLogs(ctx, logs)
 
 	live := map[string]purgeReport{}
-	for _, r := range fromPeers(p.o, reportTopic, &p.reports) {
+	for _, r := range fromPeers(p.opts, reportTopic, &p.reports) {
 		if r.Alive {
 			live[r.Member] = r.Value
 		}
@@ -322,14 +322,14 @@ func (p *Purger) executePurges(ctx context.Context) {
 	if progressed {
 		p.savePurges()
 	}
-	err := reportTopic.Publish(p.o.Cluster, p.report(authors))
-	if relay := p.history.relay(p.o.Node, live, offered); relay != nil {
-		err = errors.Join(err, relayTopic.Publish(p.o.Cluster, relay))
+	err := reportTopic.Publish(p.opts.Cluster, p.report(authors))
+	if relay := p.history.relay(p.opts.Node, live, offered); relay != nil {
+		err = errors.Join(err, relayTopic.Publish(p.opts.Cluster, relay))
 	} else {
-		err = errors.Join(err, relayTopic.Withdraw(p.o.Cluster))
+		err = errors.Join(err, relayTopic.Withdraw(p.opts.Cluster))
 	}
 	if err != nil {
-		p.o.Log.Error("publish the executed purges", "err", err)
+		p.opts.Log.Error("publish the executed purges", "err", err)
 	}
 }
 
@@ -348,7 +348,7 @@ func (p *Purger) executeLogs(ctx context.Context, logs []purgeLog) (progressed b
 				c = api.CachePurge{All: true}
 			}
 			if err := p.purgeHere(ctx, c); err != nil {
-				p.o.Log.Warn("execute a purge of another node", "err", err)
+				p.opts.Log.Warn("execute a purge of another node", "err", err)
 				p.failed[l.ID] = err.Error()
 				break
 			}
@@ -394,7 +394,7 @@ type savedPurges struct {
 
 // savePurges writes purgesFile. After an error, the next process executes the purges again. The caller holds mu.
 func (p *Purger) savePurges() {
-	if err := p.o.DataDir.Save(purgesFile, savedPurges{Logs: p.history.newestFirst()}); err != nil {
-		p.o.Log.Warn("save the executed purges", "err", err)
+	if err := p.opts.DataDir.Save(purgesFile, savedPurges{Logs: p.history.newestFirst()}); err != nil {
+		p.opts.Log.Warn("save the executed purges", "err", err)
 	}
 }

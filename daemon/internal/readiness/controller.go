@@ -121,22 +121,22 @@ type Cluster interface {
 // Controller measures the paths of a node's traffic, exchanges reports with its peers, and keeps the resulting State.
 // State and Wake may be called concurrently with Run.
 type Controller struct {
-	o     Options
+	opts  Options
 	state atomic.Pointer[State]
 	wake  chan struct{}
 
 	// Owned by Run.
-	tracker  *tracker
-	measurer measurer
-	reports  gossip.Cache[report]
-	marked   Check  // the content of Options.Marker, which is the node's saved suspicion
-	failure  string // the last error from publishing, so that it is logged only once
+	tracker    *tracker
+	measurer   measurer
+	reports    gossip.Cache[report]
+	marked     Check  // the content of Options.Marker, which is the node's saved suspicion
+	publishErr string // the last error from publishing, so that it is logged only once
 }
 
 // New returns a Controller that starts from the previous process's state.
 func New(o Options) *Controller {
 	marked, err := os.ReadFile(o.Marker)
-	c := &Controller{o: o, marked: Check(marked), wake: make(chan struct{}, 1)}
+	c := &Controller{opts: o, marked: Check(marked), wake: make(chan struct{}, 1)}
 	c.measurer = measurer{network: o.Network, health: o.Health, traffic: o.Traffic}
 	c.state.Store(&State{Withdrawn: err == nil || o.Suspect})
 	return c
@@ -157,7 +157,7 @@ func signal(c chan struct{}) {
 
 // Run measures and decides until ctx ends.
 func (c *Controller) Run(ctx context.Context) error {
-	c.tracker = newTracker(c.o.Node, c.State().Withdrawn, time.Now())
+	c.tracker = newTracker(c.opts.Node, c.State().Withdrawn, time.Now())
 	c.tracker.suspicion = c.marked
 	c.mark(c.State().Withdrawn)
 	timer := time.NewTimer(0)
@@ -168,7 +168,7 @@ func (c *Controller) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-c.wake:
-		case <-c.o.Traffic.news:
+		case <-c.opts.Traffic.hurriedReading:
 			measure = true
 		case <-timer.C:
 			measure, quick = true, max(0, quick-1)
@@ -188,8 +188,8 @@ func (c *Controller) Run(ctx context.Context) error {
 
 // step evaluates the rules once, after measuring if measure is set. It reports whether a peer has a new fault.
 func (c *Controller) step(ctx context.Context, measure bool) bool {
-	view, unused := c.o.View().inUse()
-	c.o.Health.Ignore(unused)
+	view, unused := c.opts.View().inUse()
+	c.opts.Health.Ignore(unused)
 	in := input{standby: view.Standby, excluded: view.Excluded, vips: append([]netip.Addr{}, view.VIPs...), peers: c.peers(view)}
 	if measure {
 		c.measurer.measure(view, in.peers, time.Now())
@@ -198,7 +198,7 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	own, result, fresh := c.tracker.step(in, time.Now())
 	c.measurer.repeat(fresh)
 	if !result.Withdrawn {
-		result.Problems = append(result.Problems, c.o.Traffic.State().Problems...)
+		result.Problems = append(result.Problems, c.opts.Traffic.State().Problems...)
 	}
 	c.store(result)
 	c.publish(own)
@@ -211,14 +211,14 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 // peers returns the other live members. A member that gossip has not reported yet counts as alive, so that a new
 // process stays withdrawn while it is still contacting the cluster.
 func (c *Controller) peers(view View) map[string]peer {
-	reports := gossip.ByMember(reportTopic.ReadCached(c.o.Cluster, &c.reports))
-	lost, unresponsive, supervised := map[string]bool{c.o.Node: true}, map[string]bool{}, map[string]bool{}
-	for _, p := range c.o.Cluster.Peers() {
+	reports := gossip.ByMember(reportTopic.ReadCached(c.opts.Cluster, &c.reports))
+	lost, unresponsive, supervised := map[string]bool{c.opts.Node: true}, map[string]bool{}, map[string]bool{}
+	for _, p := range c.opts.Cluster.Peers() {
 		lost[p.Name] = p.Self || !p.State.Serves()
 		unresponsive[p.Name] = p.State == api.PeerUnresponsive
 		supervised[p.Name] = p.Supervised
 	}
-	down, peers := c.o.Down(), map[string]peer{}
+	down, peers := c.opts.Down(), map[string]peer{}
 	if !view.hasVIPs() { // no packet needs the tunnel
 		down = nil
 	}
@@ -232,10 +232,10 @@ func (c *Controller) peers(view View) map[string]peer {
 }
 
 func (c *Controller) publish(own report) {
-	err := reportTopic.Publish(c.o.Cluster, own)
-	if err != nil && err.Error() != c.failure {
-		c.failure = err.Error()
-		c.o.Log.Warn("publish the readiness of this node", "err", err)
+	err := reportTopic.Publish(c.opts.Cluster, own)
+	if err != nil && err.Error() != c.publishErr {
+		c.publishErr = err.Error()
+		c.opts.Log.Warn("publish the readiness of this node", "err", err)
 	}
 }
 
@@ -246,14 +246,14 @@ func (c *Controller) store(s State) {
 		return
 	}
 	c.state.Store(&s)
-	c.o.Changed()
+	c.opts.Changed()
 	switch {
 	case s.Withdrawn == before.Withdrawn:
 		return
 	case s.Withdrawn:
-		c.o.Note(lb.Event{Kind: "node.withdrawn", Subject: c.o.Node, Detail: s.Problems[0].Text})
+		c.opts.Note(lb.Event{Kind: "node.withdrawn", Subject: c.opts.Node, Detail: s.Problems[0].Text})
 	default:
-		c.o.Note(lb.Event{Kind: "node.returned", Subject: c.o.Node})
+		c.opts.Note(lb.Event{Kind: "node.returned", Subject: c.opts.Node})
 	}
 	c.mark(s.Withdrawn)
 }
@@ -263,11 +263,11 @@ func (c *Controller) mark(withdrawn bool) {
 	c.marked = c.tracker.suspicion
 	var err error
 	if withdrawn {
-		err = os.WriteFile(c.o.Marker, []byte(c.marked), 0o600)
+		err = os.WriteFile(c.opts.Marker, []byte(c.marked), 0o600)
 	} else {
-		err = os.Remove(c.o.Marker)
+		err = os.Remove(c.opts.Marker)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.o.Log.Warn("keep the readiness of this node for the next process", "err", err)
+		c.opts.Log.Warn("keep the readiness of this node for the next process", "err", err)
 	}
 }

@@ -73,10 +73,10 @@ type PoolCounts struct{ Reached, Unconnected uint64 }
 // Traffic compares the attempts of real clients with their successes. A node without a cluster uses it
 // in place of a Controller. All methods may be called concurrently.
 type Traffic struct {
-	take    func(pending bool) Counts
-	changed func()
-	hurries chan struct{} // see hurry
-	news    chan struct{} // signalled after each hurried reading
+	take           func(pending bool) Counts
+	changed        func()
+	hurries        chan struct{} // see hurry
+	hurriedReading chan struct{} // signalled after each hurried reading
 
 	history map[Check]intervals // owned by Run
 	latest  atomic.Pointer[trafficResults]
@@ -100,7 +100,7 @@ type trafficResults struct {
 // NewTraffic returns a Traffic. take must return the counts since its previous call. If its argument pending is false,
 // it may omit handshakes as long as no SYN arrives. changed is called after each change of State.
 func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
-	t := &Traffic{take: take, changed: changed, hurries: make(chan struct{}, 1), news: make(chan struct{}, 1), history: map[Check]intervals{}}
+	t := &Traffic{take: take, changed: changed, hurries: make(chan struct{}, 1), hurriedReading: make(chan struct{}, 1), history: map[Check]intervals{}}
 	t.latest.Store(&trafficResults{})
 	return t
 }
@@ -128,7 +128,7 @@ func (t *Traffic) Run(ctx context.Context) error {
 		last, took = now, time.Since(now)
 		if hurried > 0 {
 			hurried--
-			signal(t.news)
+			signal(t.hurriedReading)
 		}
 	}
 }

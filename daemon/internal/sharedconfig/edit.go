@@ -95,7 +95,7 @@ func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error)
 func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 	r.waiting.Add(1)
 	defer r.waiting.Add(-1)
-	for seen := r.o.Local().Revision; ; {
+	for seen := r.opts.Local().Revision; ; {
 		select {
 		case r.editing <- struct{}{}:
 			return nil
@@ -104,7 +104,7 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 		case <-time.After(waitTime):
 		}
 		before := seen
-		seen = r.o.Local().Revision
+		seen = r.opts.Local().Revision
 		if seen == before {
 			return fmt.Errorf("%w: another edit on this node has not finished", ErrBusy)
 		}
@@ -114,8 +114,8 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 // prepare makes sure that there is a store for the edit, and creates one for an adoption. It rejects the edit while
 // some live node could acknowledge edits without this store.
 func (r *Replica) prepare(ctx context.Context, q Request) error {
-	for _, p := range r.o.Peers() {
-		if p.Alive && p.Apart {
+	for _, p := range r.opts.Peers() {
+		if p.Alive && p.UsesOtherStore {
 			return fmt.Errorf("%w: node %s uses another store, which could lose the change; set the same cluster.store on all nodes, "+
 				"or stop that node", ErrBusy, p.Name)
 		}
@@ -125,9 +125,9 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 		return nil
 	case q.Adopts && !q.DryRun:
 		return r.createForAdoption(ctx)
-	case !q.Adopts && !r.o.Local().Revision.IsZero() && seesMajority(r.o.Peers(), r.o.Seeds) && within(ctx, 3*createAfter, r.hasStore):
+	case !q.Adopts && !r.opts.Local().Revision.IsZero() && seesMajority(r.opts.Peers(), r.opts.Seeds) && within(ctx, 3*createAfter, r.hasStore):
 		return nil // Run has created it, on this node or another
-	case !q.Adopts && r.o.Local().Revision.IsZero():
+	case !q.Adopts && r.opts.Local().Revision.IsZero():
 		return r.awaitStore(ctx)
 	}
 	return api.ErrNoStore
@@ -138,7 +138,7 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 func (r *Replica) awaitStore(ctx context.Context) error {
 	var met, shared bool
 	known := func() bool {
-		peers := r.o.Peers()
+		peers := r.opts.Peers()
 		met = slices.ContainsFunc(peers, func(p Peer) bool { return p.Alive && !p.Starting })
 		shared = slices.ContainsFunc(peers, func(p Peer) bool { return p.Alive && p.Holds })
 		return r.hasStore() || met && !shared
@@ -149,14 +149,14 @@ func (r *Replica) awaitStore(ctx context.Context) error {
 		return nil
 	case shared && within(ctx, createAfter, r.hasStore):
 		return nil
-	case shared, !met && !r.o.Local().Independent:
+	case shared, !met && !r.opts.Local().Independent:
 		return ErrJoining
 	}
 	return api.ErrNoStore
 }
 
 func (r *Replica) hasStore() bool {
-	_, _, err := r.o.Store.Client()
+	_, _, err := r.opts.Store.Client()
 	return !errors.Is(err, api.ErrNoStore)
 }
 
@@ -173,10 +173,10 @@ func within(ctx context.Context, limit time.Duration, met func() bool) bool {
 // createForAdoption creates the store, unless another node does so first. A node that has just started first waits a
 // moment to meet the others.
 func (r *Replica) createForAdoption(ctx context.Context) error {
-	if !within(ctx, createAfter, func() bool { return r.hasStore() || seesMajority(r.o.Peers(), r.o.Seeds) }) {
+	if !within(ctx, createAfter, func() bool { return r.hasStore() || seesMajority(r.opts.Peers(), r.opts.Seeds) }) {
 		return ErrMinority
 	}
-	if err := r.o.Store.Create(ctx); err != nil && !r.hasStore() {
+	if err := r.opts.Store.Create(ctx); err != nil && !r.hasStore() {
 		return fmt.Errorf("create the store: %w", err)
 	}
 	return nil
@@ -232,7 +232,7 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 // awaitTurn waits until nothing blocks an attempt, and returns a view of the store without the head's text.
 func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 	for {
-		own := e.r.o.Local() // taken before the read, so that an older head means that the store lost data
+		own := e.r.opts.Local() // taken before the read, so that an older head means that the store lost data
 		v, err := e.r.readKeys(ctx)
 		if err != nil {
 			return v, err
@@ -263,7 +263,7 @@ func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 // next returns the revision that follows the head.
 func (r *Replica) next(v view) state.Revision {
 	return state.Revision{
-		Generation:  state.Generation{Counter: v.head.Generation.Counter + 1, Node: r.o.Node},
+		Generation:  state.Generation{Counter: v.head.Generation.Counter + 1, Node: r.opts.Node},
 		Incarnation: max(v.incarnation, v.head.Incarnation, 1), Adoption: v.head.Adoption, Origin: v.nextOrigin(),
 	}
 }
@@ -277,7 +277,7 @@ func (e *editor) obstacle(ctx context.Context, v view, own Local) (string, error
 		e.r.Wake()
 		return "the store does not have the configuration of this node yet", nil
 	}
-	for _, p := range e.r.o.Peers() {
+	for _, p := range e.r.opts.Peers() {
 		// The store has lost the peer's revision, for example because a voter was restored from an old disk image.
 		if p.Alive && p.Runs.Compare(v.head.Revision) > 0 && !p.Runs.Unrelated(v.head.Revision) {
 			return "node " + p.Name + " has a newer configuration than the store, and has not reached it; check or stop that node", nil
@@ -301,7 +301,7 @@ func (e *editor) hasTurn(v view) bool {
 func (e *editor) queue(ctx context.Context, v view) (err error) {
 	if !slices.Contains(v.queue, e.ticket) {
 		e.entered++
-		e.ticket, v.queue, err = e.session.enter(ctx, e.r.o.Node)
+		e.ticket, v.queue, err = e.session.enter(ctx, e.r.opts.Node)
 		if err != nil {
 			e.session.abandon()
 			e.ticket = ""
@@ -352,7 +352,7 @@ func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 		return Result{}, fmt.Errorf("%w: %w", ErrRejected, e.rejected)
 	case e.conflicted && time.Now().After(e.deadline):
 		return Result{}, fmt.Errorf("%w: edits on other nodes are in progress", ErrBusy)
-	case v.lock != nil && v.lock.Node != e.r.o.Node && !e.request.DryRun:
+	case v.lock != nil && v.lock.Node != e.r.opts.Node && !e.request.DryRun:
 		return Result{}, v.lock
 	}
 	return Result{}, nil
@@ -424,7 +424,7 @@ func (a *Attempt) Lock(ctx context.Context, period time.Duration) error {
 	lease, err := a.view.client.Grant(ctx, int64(min(period+requestTime, lockLease).Seconds()))
 	a.err = err
 	if err == nil {
-		holder := LockedError{a.r.o.Node, a.request.By, time.Now().Add(period)}
+		holder := LockedError{a.r.opts.Node, a.request.By, time.Now().Add(period)}
 		a.err = a.r.swap(ctx, a.view, clientv3.OpPut(a.r.keys.lock(), encode(holder), clientv3.WithLease(lease.ID)))
 	}
 	return a.err

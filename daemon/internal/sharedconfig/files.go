@@ -22,12 +22,12 @@ func (k keys) files(id string) string   { return string(k) + "files/" + id + "/"
 
 // Files returns the files of a revision. The error is ErrNotKept or sharedfiles.ErrKey if they are lost.
 func (r *Replica) Files(ctx context.Context, e Entry) (*sharedfiles.Set, error) {
-	if own := r.o.Local().Files; own.ID() == e.Files {
+	if own := r.opts.Local().Files; own.ID() == e.Files {
 		return own, nil
 	} else if e.Files == "" {
 		return nil, nil
 	}
-	c, _, err := r.o.Store.Client()
+	c, _, err := r.opts.Store.Client()
 	if err != nil {
 		return nil, noQuorum(err)
 	}
@@ -41,7 +41,7 @@ func (r *Replica) Files(ctx context.Context, e Entry) (*sharedfiles.Set, error) 
 	if len(wrapped) == 0 {
 		return nil, fmt.Errorf("read the files of %s: %w", e.Generation, ErrNotKept)
 	}
-	data, err := sharedfiles.Unwrap(wrapped[0].Value, r.o.Secrets())
+	data, err := sharedfiles.Unwrap(wrapped[0].Value, r.opts.Secrets())
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", e.Generation, err)
 	}
@@ -77,7 +77,7 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 			prune = append(prune, clientv3.OpDelete(string(kv.Key)), clientv3.OpDelete(r.keys.files(old), clientv3.WithPrefix()))
 		}
 	}
-	key := clientv3.OpPut(r.keys.fileKey(id), string(sharedfiles.Wrap(set.Key(), r.o.Secrets())))
+	key := clientv3.OpPut(r.keys.fileKey(id), string(sharedfiles.Wrap(set.Key(), r.opts.Secrets())))
 	for i, piece := range slices.Collect(slices.Chunk(set.Sealed(), pieceBytes)) {
 		if err := r.swap(ctx, v, key, clientv3.OpPut(fmt.Sprintf("%s%04d", r.keys.files(id), i), string(piece))); err != nil {
 			return nil, err
@@ -96,7 +96,7 @@ func (r *Replica) KeysChanged(ctx context.Context) {
 		err = r.rewrap(ctx, true)
 	}
 	if err != nil && !errors.Is(err, api.ErrNoStore) {
-		r.o.Log.Warn("encrypt the shared files with the new keys", "err", err)
+		r.opts.Log.Warn("encrypt the shared files with the new keys", "err", err)
 		r.rewrapped.Store(nil)
 	}
 }
@@ -122,7 +122,7 @@ func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	if err != nil {
 		return err
 	}
-	secrets, own := r.o.Secrets(), r.o.Local().Files
+	secrets, own := r.opts.Secrets(), r.opts.Local().Files
 	var puts []clientv3.Op
 	for _, kv := range found[0] {
 		name := string(kv.Key)

@@ -18,7 +18,7 @@ import (
 // keyed gives a member keys of the cluster, and returns the function that replaces them.
 func (m *member) keyed(first byte) (set func(keys ...byte)) {
 	var secrets atomic.Pointer[[][]byte]
-	m.o.Secrets = func() [][]byte { return *secrets.Load() }
+	m.opts.Secrets = func() [][]byte { return *secrets.Load() }
 	set = func(keys ...byte) {
 		var all [][]byte
 		for _, k := range keys {

@@ -35,7 +35,7 @@ type follower struct {
 	*Replica
 	drift     *api.Drift
 	rejected  Entry // the revision that caused drift
-	again     time.Time
+	retryAt   time.Time
 	delay     time.Duration // the current retry delay
 	creatable time.Time     // since when this node has qualified to create the store; zero if it does not
 }
@@ -48,7 +48,7 @@ func (r *Replica) Run(ctx context.Context) {
 	stop := func() {}
 	f := follower{Replica: r}
 	for ctx.Err() == nil {
-		if c, _, _ := r.o.Store.Client(); c != watched {
+		if c, _, _ := r.opts.Store.Client(); c != watched {
 			stop()
 			watch, cancel := context.WithCancel(ctx)
 			watched, stop = c, cancel
@@ -63,7 +63,7 @@ func (r *Replica) Run(ctx context.Context) {
 		select {
 		case <-time.After(f.pause(err)):
 		case <-r.wake:
-		case <-r.o.Store.Changed():
+		case <-r.opts.Store.Changed():
 		case <-ctx.Done():
 		}
 	}
@@ -120,27 +120,27 @@ func (r *Replica) setState(s State) {
 	r.state = s
 	r.mu.Unlock()
 	if !same {
-		r.o.Changed()
+		r.opts.Changed()
 	}
 }
 
 func (f *follower) pause(err error) time.Duration {
 	switch {
-	case errors.Is(err, api.ErrNoStore) && f.o.Local().Revision.IsZero():
+	case errors.Is(err, api.ErrNoStore) && f.opts.Local().Revision.IsZero():
 		return time.Hour // the cluster keeps its objects in configuration files
 	case errors.Is(err, api.ErrNoStore) && f.creatable.IsZero():
 		return compareEvery
 	case err != nil:
 		return retryEvery
 	case f.drift != nil:
-		return min(time.Until(f.again), compareEvery)
+		return min(time.Until(f.retryAt), compareEvery)
 	}
 	return compareEvery
 }
 
 // compare brings the node or the store up to date, and reports the result.
 func (f *follower) compare(ctx context.Context) error {
-	own := f.o.Local() // taken before the read, so that an older head means that the store lost data
+	own := f.opts.Local() // taken before the read, so that an older head means that the store lost data
 	v, err := f.read(ctx)
 	if errors.Is(err, api.ErrNoStore) {
 		return errors.Join(err, f.create(ctx, own))
@@ -149,8 +149,8 @@ func (f *follower) compare(ctx context.Context) error {
 		return err
 	}
 	if own.Revision.Unrelated(v.head.Revision) { // either may be the only copy of a configuration, so the operator must decide
-		f.drift = &api.Drift{Document: v.head.Generation, Text: ErrUnrelated.Error()}
-		f.rejected, f.again = Entry{}, time.Now().Add(compareEvery)
+		f.drift = &api.Drift{SharedGeneration: v.head.Generation, Text: ErrUnrelated.Error()}
+		f.rejected, f.retryAt = Entry{}, time.Now().Add(compareEvery)
 		return f.report(ctx, v)
 	}
 	if own.Revision.Compare(v.head.Revision) > 0 {
@@ -168,35 +168,35 @@ func (f *follower) compare(ctx context.Context) error {
 // apply switches the node to the head revision. After a failure it retries with backoff, because the cause may be
 // temporary.
 func (f *follower) apply(ctx context.Context, head Document) {
-	if !f.o.Local().Needs(head) {
+	if !f.opts.Local().Needs(head) {
 		f.drift = nil
 		return
 	}
 	if f.drift == nil || f.rejected != head.Entry {
-		f.again, f.delay = time.Time{}, rebuildFirst/2
+		f.retryAt, f.delay = time.Time{}, rebuildFirst/2
 	}
 	began := time.Now()
-	if began.Before(f.again) {
+	if began.Before(f.retryAt) {
 		return
 	}
 	f.drift = nil
-	if err := f.o.Apply(ctx, head); err != nil {
+	if err := f.opts.Apply(ctx, head); err != nil {
 		text := api.Public(err)
 		text = strings.TrimSpace(text[:min(len(text), maxDriftBytes)])
-		f.drift, f.rejected = &api.Drift{Document: head.Generation, Text: text}, head.Entry
+		f.drift, f.rejected = &api.Drift{SharedGeneration: head.Generation, Text: text}, head.Entry
 		f.delay = min(2*f.delay, rebuildMost)
-		f.again = time.Now().Add(max(f.delay, 4*time.Since(began)))
+		f.retryAt = time.Now().Add(max(f.delay, 4*time.Since(began)))
 	}
 }
 
 // tendLock renews the lock of this node during its trial, and releases it afterwards.
 func (f *follower) tendLock(ctx context.Context, v view) {
-	if v.lock == nil || v.lock.Node != f.o.Node {
+	if v.lock == nil || v.lock.Node != f.opts.Node {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
-	if !f.o.Local().Trial {
+	if !f.opts.Local().Trial {
 		select {
 		case f.editing <- struct{}{}: // wait until the edit that took the lock has ended
 			defer func() { <-f.editing }()
@@ -204,7 +204,7 @@ func (f *follower) tendLock(ctx context.Context, v view) {
 			return
 		}
 	}
-	if f.o.Local().Trial {
+	if f.opts.Local().Trial {
 		_, _ = v.client.KeepAliveOnce(ctx, v.lease) // if the lock expires, the confirmation still checks that the head is unchanged
 	} else {
 		revoke(v.client, v.lease)
@@ -217,14 +217,14 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
 		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")
 	}
-	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the configuration of " + f.o.Node, Offered: true}, own.Text}
+	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the configuration of " + f.opts.Node, Offered: true}, own.Text}
 	if d.Incarnation == 0 {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
 		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // keep the origin from an earlier store, if any
 	}
 	switch err := f.write(ctx, v, d, own.Files); {
 	case err == nil:
-		f.o.Log.Info("the store has taken over the configuration of this node", "revision", d.Generation)
+		f.opts.Log.Info("the store has taken over the configuration of this node", "revision", d.Generation)
 	case !errors.Is(err, errConflict):
 		return fmt.Errorf("write revision %s to the store: %w", d.Generation, err)
 	}
@@ -236,7 +236,7 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 // by others.
 func (f *follower) create(ctx context.Context, own Local) error {
 	switch {
-	case f.Alone() || !creates(f.o.Node, own, f.o.Peers(), f.o.Seeds):
+	case f.Alone() || !creates(f.opts.Node, own, f.opts.Peers(), f.opts.Seeds):
 		f.creatable = time.Time{}
 	case f.creatable.IsZero():
 		f.creatable = time.Now()
@@ -244,8 +244,8 @@ func (f *follower) create(ctx context.Context, own Local) error {
 		f.creatable = time.Time{}
 		ctx, cancel := context.WithTimeout(ctx, waitTime)
 		defer cancel()
-		if err := f.o.Store.Create(ctx); err != nil {
-			f.o.Log.Error("create the store", "err", err)
+		if err := f.opts.Store.Create(ctx); err != nil {
+			f.opts.Log.Error("create the store", "err", err)
 			return err
 		}
 		f.Wake()

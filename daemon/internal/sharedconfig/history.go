@@ -37,7 +37,7 @@ func (r *Replica) History(ctx context.Context) ([]Entry, error) {
 
 // Text returns the text of a history entry, or ErrNotKept.
 func (r *Replica) Text(ctx context.Context, e Entry) ([]byte, error) {
-	c, _, err := r.o.Store.Client()
+	c, _, err := r.opts.Store.Client()
 	if err != nil {
 		return nil, noQuorum(err)
 	}

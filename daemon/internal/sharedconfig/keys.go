@@ -115,7 +115,7 @@ func (r *Replica) read(ctx context.Context) (view, error) {
 func (r *Replica) readKeys(ctx context.Context) (v view, err error) {
 	var found [][]*mvccpb.KeyValue
 	v.connection, found, err = r.get(ctx, clientv3.OpGet(r.keys.head()), clientv3.OpGet(r.keys.lock()),
-		clientv3.OpGet(r.keys.node(r.o.Node)), r.keys.getQueue())
+		clientv3.OpGet(r.keys.node(r.opts.Node)), r.keys.getQueue())
 	if err != nil {
 		return v, err
 	}
@@ -171,7 +171,7 @@ func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection
 		case i == 2 && ctx.Err() == nil:
 			r.failing.Store(true)
 		}
-		if errors.Is(err, api.ErrNoStore) || ctx.Err() != nil || r.hopeless() {
+		if errors.Is(err, api.ErrNoStore) || ctx.Err() != nil || r.quorumLost() {
 			break
 		}
 	}
@@ -181,7 +181,7 @@ func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection
 // checkQuorum fails quickly if the store is known to lack a quorum. It still sends one request to be sure, because that
 // knowledge may be a few seconds old.
 func (r *Replica) checkQuorum(ctx context.Context) error {
-	if !r.hopeless() {
+	if !r.quorumLost() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), quickTry)
@@ -193,7 +193,7 @@ func (r *Replica) checkQuorum(ctx context.Context) error {
 }
 
 func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
-	to.client, to.incarnation, err = r.o.Store.Client()
+	to.client, to.incarnation, err = r.opts.Store.Client()
 	if err != nil {
 		return to, nil, err
 	}
@@ -209,8 +209,8 @@ func (r *Replica) getOnce(ctx context.Context, ranges []clientv3.Op) (to connect
 	return to, found, nil
 }
 
-// hopeless reports whether the store has lacked a quorum for longer than an election takes.
-func (r *Replica) hopeless() bool {
+// quorumLost reports whether the store has lacked a quorum for longer than an election takes.
+func (r *Replica) quorumLost() bool {
 	status := r.Status()
 	return status.Lost || status.External && r.failing.Load()
 }

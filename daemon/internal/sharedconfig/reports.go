@@ -28,7 +28,7 @@ type Report struct {
 
 // report writes this node's Report to the store, if it has changed.
 func (f *follower) report(ctx context.Context, v view) error {
-	own := f.o.Local()
+	own := f.opts.Local()
 	r := Report{Incarnation: v.incarnation, Seen: v.head.Revision, Runs: own.Revision, Independent: !own.Follows(v.head.Revision)}
 	if r.Runs.Unrelated(r.Seen) {
 		r.Runs = state.Revision{}
@@ -42,7 +42,7 @@ func (f *follower) report(ctx context.Context, v view) error {
 	}
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), requestTime)
 	defer cancel()
-	if _, err := v.client.Put(ctx, f.keys.node(f.o.Node), encode(r)); err != nil {
+	if _, err := v.client.Put(ctx, f.keys.node(f.opts.Node), encode(r)); err != nil {
 		return noQuorum(err)
 	}
 	return nil
@@ -51,7 +51,7 @@ func (f *follower) report(ctx context.Context, v view) error {
 // Remove marks a node's report as Removed when an operator takes the node out of the cluster. The mark lasts until the
 // node next starts. A failure is only logged, because a node may leave while there is no quorum.
 func (r *Replica) Remove(ctx context.Context, name string) {
-	if name == r.o.Node {
+	if name == r.opts.Node {
 		r.removed.Store(true)
 		r.Wake() // Run may be writing a report without the mark
 	}
@@ -62,7 +62,7 @@ func (r *Replica) Remove(ctx context.Context, name string) {
 		err = r.markRemoved(ctx, r.keys.node(name))
 	}
 	if err != nil && !errors.Is(err, api.ErrNoStore) {
-		r.o.Log.Warn("record the removal of a node in the store", "node", name, "err", err)
+		r.opts.Log.Warn("record the removal of a node in the store", "node", name, "err", err)
 	}
 }
 
@@ -83,7 +83,7 @@ func (r *Replica) markRemoved(ctx context.Context, key string) error {
 
 // Reports returns all nodes' reports, by name. They are read from a single member, so they may be slightly out of date.
 func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
-	c, _, err := r.o.Store.Client()
+	c, _, err := r.opts.Store.Client()
 	if err != nil {
 		return nil, noQuorum(err)
 	}
@@ -115,7 +115,7 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	for _, p := range r.o.Peers() {
+	for _, p := range r.opts.Peers() {
 		seen := reports[p.Name].Seen
 		heard := reports[p.Name].Incarnation == v.incarnation && seen == v.head.Revision
 		if p.Alive && !heard && (p.Holds || p.Starting && v.head.Exists()) {
@@ -143,12 +143,12 @@ func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.Node
 		}
 	}
 	r.forgetDeparted(ctx, reports)
-	return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.o.Node && v.State == api.EditApplied })
+	return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.opts.Node && v.State == api.EditApplied })
 }
 
 // watchReports adds the reports that arrive within pollEvery to reports. It returns true as soon as complete does.
 func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, complete func() bool) bool {
-	c, _, err := r.o.Store.Client()
+	c, _, err := r.opts.Store.Client()
 	if err != nil {
 		_ = sleep(ctx, pollEvery) // the caller checks ctx
 		return false
@@ -159,11 +159,11 @@ func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, c
 }
 
 func (r *Replica) verdicts(reports map[string]Report, revision state.Revision) (all []api.NodeResult) {
-	for _, p := range r.o.Peers() {
+	for _, p := range r.opts.Peers() {
 		all = append(all, verdict(p, reports[p.Name], revision))
 	}
-	if r.o.Local().Revision.Compare(revision) < 0 {
-		all = append(all, verdict(Peer{Name: r.o.Node, Alive: true}, reports[r.o.Node], revision))
+	if r.opts.Local().Revision.Compare(revision) < 0 {
+		all = append(all, verdict(Peer{Name: r.opts.Node, Alive: true}, reports[r.opts.Node], revision))
 	}
 	return all
 }
@@ -172,11 +172,11 @@ func (r *Replica) verdicts(reports map[string]Report, revision state.Revision) (
 // that returns writes its report again.
 func (r *Replica) forgetDeparted(ctx context.Context, reports map[string]Report) {
 	departed := maps.Clone(reports)
-	delete(departed, r.o.Node)
-	for _, p := range r.o.Peers() {
+	delete(departed, r.opts.Node)
+	for _, p := range r.opts.Peers() {
 		delete(departed, p.Name)
 	}
-	c, _, err := r.o.Store.Client()
+	c, _, err := r.opts.Store.Client()
 	if err != nil || len(departed) < maxDeparted {
 		return
 	}

@@ -90,12 +90,12 @@ func (l Local) Needs(d Document) bool {
 
 // Peer is another node of the cluster, according to gossip.
 type Peer struct {
-	Name     string
-	Alive    bool
-	Starting bool           // it has not published the fields below yet
-	Holds    bool           // its objects come from a shared configuration
-	Apart    bool           // it uses an external store while this node uses the embedded one, or vice versa
-	Runs     state.Revision // zero while it is connected to the store
+	Name           string
+	Alive          bool
+	Starting       bool           // it has not published the fields below yet
+	Holds          bool           // its objects come from a shared configuration
+	UsesOtherStore bool           // it uses an external store while this node uses the embedded one, or vice versa
+	Runs           state.Revision // zero while it is connected to the store
 }
 
 // Options connect a Replica to its node.
@@ -120,7 +120,7 @@ type State struct {
 
 // Replica edits and follows the shared configuration for one node.
 type Replica struct {
-	o         Options
+	opts      Options
 	keys      keys
 	began     time.Time
 	wake      chan struct{}
@@ -139,7 +139,7 @@ type Replica struct {
 
 // New returns a Replica. Call Run to make it follow the store.
 func New(o Options) *Replica {
-	return &Replica{o: o, keys: keys("/cirque/" + o.Cluster + "/"), began: time.Now(),
+	return &Replica{opts: o, keys: keys("/cirque/" + o.Cluster + "/"), began: time.Now(),
 		wake: make(chan struct{}, 1), editing: make(chan struct{}, 1)}
 }
 
@@ -153,13 +153,13 @@ func (r *Replica) State() State {
 // Alone reports whether the node is a cluster of one that has never had a store. It orders its edits by itself, and Run
 // creates the store when a second node joins.
 func (r *Replica) Alone() bool {
-	return r.o.Seeds == 0 && len(r.o.Peers()) == 0 && !r.hasStore() && r.o.Local().Revision.Generation.IsZero()
+	return r.opts.Seeds == 0 && len(r.opts.Peers()) == 0 && !r.hasStore() && r.opts.Local().Revision.Generation.IsZero()
 }
 
 // Status returns the state of the store. For an external store it fills in the quorum itself, because only the Replica
 // sends requests there.
 func (r *Replica) Status() api.StoreStatus {
-	status := r.o.Store.Status()
+	status := r.opts.Store.Status()
 	if s := r.State(); status.External {
 		status.Quorum = s.Compared && s.Err == nil
 		if s.Err != nil {

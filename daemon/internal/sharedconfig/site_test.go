@@ -128,7 +128,7 @@ func (m *member) apply(_ context.Context, d Document) error {
 func (m *member) peers() (all []Peer) {
 	for _, p := range m.site.nodes {
 		if p != m {
-			all = append(all, Peer{Name: p.o.Node, Alive: !p.dead.Load(), Holds: !p.runs().Revision.IsZero(), Apart: p.apart.Load()})
+			all = append(all, Peer{Name: p.opts.Node, Alive: !p.dead.Load(), Holds: !p.runs().Revision.IsZero(), UsesOtherStore: p.apart.Load()})
 			if s := p.State(); !s.Compared || s.Err != nil {
 				all[len(all)-1].Runs = p.runs().Revision
 			}
@@ -164,7 +164,7 @@ func (m *member) mustAdd(word string) Result {
 	m.site.t.Helper()
 	done, err := m.add(word)
 	if err != nil || !done.Committed {
-		m.site.t.Fatalf("add %s on %s: %+v, %v", word, m.o.Node, done, err)
+		m.site.t.Fatalf("add %s on %s: %+v, %v", word, m.opts.Node, done, err)
 	}
 	return done
 }
@@ -189,6 +189,6 @@ func (s *site) agree(words ...string) {
 	s.t.Helper()
 	for _, m := range s.nodes {
 		want := strings.Join(words, " ")
-		s.until(m.o.Node+" runs "+want, func() bool { return m.dead.Load() || strings.TrimSpace(string(m.runs().Text)) == want })
+		s.until(m.opts.Node+" runs "+want, func() bool { return m.dead.Load() || strings.TrimSpace(string(m.runs().Text)) == want })
 	}
 }

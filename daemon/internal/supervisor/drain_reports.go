@@ -57,5 +57,5 @@ func (w *worker) isOverdue() bool {
 	return !w.drain.End.IsZero() && !w.drain.Evicted && time.Now().After(w.drain.End)
 }
 
-// hasLeft returns the number of connections that have left a worker.
-func hasLeft(h stats.Handover) int { return h.Moved + stats.Total(h.Ended) }
+// countLeft returns the number of connections that have left a worker.
+func countLeft(h stats.Handover) int { return h.Moved + stats.Total(h.Ended) }

@@ -29,7 +29,7 @@ func (e *LockedError) Error() string {
 // Lock locks the run directory for this process. The kernel releases the lock with the
 // process, and workers do not inherit it.
 func Lock(dir string) (*os.File, error) {
-	if err := own(dir); err != nil {
+	if err := ensurePrivateDir(dir); err != nil {
 		return nil, err
 	}
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o644)
@@ -82,9 +82,9 @@ func flock(f *os.File, dir string) error {
 	return &LockedError{dir, holder(f)}
 }
 
-// own creates the directory if it is missing. It rejects a directory that other users can
+// ensurePrivateDir creates the directory if it is missing. It rejects a directory that other users can
 // write to, because they could place workers of their own in it.
-func own(dir string) error {
+func ensurePrivateDir(dir string) error {
 	mode := os.FileMode(0o700)
 	if os.Geteuid() == 0 {
 		mode = 0o755 // the group lbd-admin needs to reach the admin socket

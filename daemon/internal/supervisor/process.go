@@ -57,24 +57,24 @@ type worker struct {
 	stateChanged chan struct{} // signals runState to send the state
 
 	// Guarded by Supervisor.mu.
-	conn         *control.Conn
-	version      string
-	access       bool // it writes an access log
-	phase        phase
-	drain        drainRecord
-	updated      chan struct{} // signals runFollow to send the configuration; nil unless lingering
-	generation   uint64
-	assigned     []control.SlotThread
-	datagrams    map[netip.AddrPort]control.DatagramSockets // its UDP sockets, by configured address
-	lastReply    time.Time                                  // time of the last reply to a ping
-	unresponsive bool                                       // the last ping failed
-	lag          lag
-	stuck        []bool // for each thread, whether its event loop has stopped
-	state        uint64 // version of the last state that it received
-	tickets      int64  // the hour for which it has session ticket keys
-	stats        stats.Stats
-	finalStats   bool // stats came from its final message
-	detail       string
+	conn           *control.Conn
+	version        string
+	access         bool // it writes an access log
+	phase          phase
+	drain          drainRecord
+	updated        chan struct{} // signals runFollow to send the configuration; nil unless lingering
+	generation     uint64
+	assigned       []control.SlotThread
+	datagrams      map[netip.AddrPort]control.DatagramSockets // its UDP sockets, by configured address
+	lastReply      time.Time                                  // time of the last reply to a ping
+	unresponsive   bool                                       // the last ping failed
+	lag            lag
+	stuck          []bool // for each thread, whether its event loop has stopped
+	stateVersion   uint64 // version of the last state that it received
+	ticketKeysHour int64  // the hour for which it has session ticket keys
+	stats          stats.Stats
+	finalStats     bool // stats came from its final message
+	detail         string
 }
 
 // connect dials the control socket of a worker, and exchanges hello messages. The

@@ -202,7 +202,7 @@ func (sv *Supervisor) register(ctx context.Context, w *worker, generation uint64
 	}
 	sv.mu.Lock()
 	w.phase, w.generation, w.detail = ready, generation, ""
-	if w.state != sv.state.version { // it has changed since
+	if w.stateVersion != sv.state.version { // it has changed since
 		wake(w.stateChanged)
 	}
 	sv.mu.Unlock()

@@ -110,7 +110,7 @@ func (sv *Supervisor) announceDetach() {
 // releaseAll releases the supervisor's own resources: its goroutines, the control connections and the lock.
 func (sv *Supervisor) releaseAll() {
 	sv.mu.Lock()
-	sv.end()
+	sv.cancel()
 	sv.mu.Unlock()
 	sv.work.Wait()
 	for _, b := range sv.datagrams {

@@ -72,7 +72,7 @@ func (sv *Supervisor) AwaitState(ctx context.Context) (lacking []string) {
 // lackingState returns the workers whose state is older than version. The caller holds mu.
 func (sv *Supervisor) lackingState(version uint64) (names []string) {
 	for _, w := range sv.allWorkers() {
-		if w.phase != starting && w.state < version && !w.gone() {
+		if w.phase != starting && w.stateVersion < version && !w.gone() {
 			names = append(names, fmt.Sprintf("worker %s (pid %d)", w.name(), w.pid))
 		}
 	}
@@ -100,7 +100,7 @@ func (sv *Supervisor) runState(w *worker) {
 // sendState sends the current state to a worker that lacks it.
 func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
-	state, version, has := sv.state.value, sv.state.version, w.state
+	state, version, has := sv.state.value, sv.state.version, w.stateVersion
 	if w.phase != draining {
 		state.Writers = nil // only for draining workers, since it may not match the worker's configuration
 	}
@@ -113,7 +113,7 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	w.state = version
+	w.stateVersion = version
 	sv.state.noteProgress()
 	return nil
 }

@@ -100,7 +100,7 @@ func (sv *Supervisor) HasEjections() bool {
 // setStats stores the report of a worker; the caller holds mu.
 func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 	s.Routes, s.Hosts = addNew(&sv.counters.routes, w.stats.Routes, s.Routes), addNew(&sv.counters.hosts, w.stats.Hosts, s.Hosts)
-	if h := w.stats.Handover; h != nil && (s.Handover == nil || hasLeft(*s.Handover) < hasLeft(*h)) {
+	if h := w.stats.Handover; h != nil && (s.Handover == nil || countLeft(*s.Handover) < countLeft(*h)) {
 		s.Handover = h // concurrent replies can overtake each other
 	} else if h == nil && s.Handover != nil {
 		wake(w.updated) // runFollow may have skipped a configuration

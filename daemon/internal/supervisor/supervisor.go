@@ -114,7 +114,7 @@ type Supervisor struct {
 	lock    *os.File
 	stderr  *os.File
 	ctx     context.Context // ends with Close and Shutdown
-	end     context.CancelFunc
+	cancel  context.CancelFunc
 	work    sync.WaitGroup
 
 	changing       chan struct{}          // semaphore held during a change of workers, sockets or configuration
@@ -208,7 +208,7 @@ func newSupervisor(o Options) (*Supervisor, error) {
 		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256), banReports: make(chan stats.BanReport, 64),
 		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
-	sv.ctx, sv.end = context.WithCancel(context.Background())
+	sv.ctx, sv.cancel = context.WithCancel(context.Background())
 	return sv, nil
 }
 

@@ -92,7 +92,7 @@ func (sv *Supervisor) SetTickets(secrets [][]byte) {
 	all := sv.connected()
 	sv.mu.Lock()
 	for _, w := range all {
-		w.tickets = 0
+		w.ticketKeysHour = 0
 	}
 	sv.mu.Unlock()
 	_ = each(all, func(w *worker) error { return sv.sendTickets(sv.ctx, w, w.conn) }) // the next tick retries after a failure
@@ -103,7 +103,7 @@ func (sv *Supervisor) sendTickets(ctx context.Context, w *worker, c *control.Con
 	now := time.Now()
 	hour := now.Unix() / ticketHour
 	sv.mu.Lock()
-	has, secrets := w.tickets == hour, sv.options.Tickets
+	has, secrets := w.ticketKeysHour == hour, sv.options.Tickets
 	sv.mu.Unlock()
 	if has {
 		return nil
@@ -111,7 +111,7 @@ func (sv *Supervisor) sendTickets(ctx context.Context, w *worker, c *control.Con
 	_, err := c.Quick(ctx, control.OpTickets, ticketKeys(secrets, now), nil, nil)
 	if err == nil {
 		sv.mu.Lock()
-		w.tickets = hour
+		w.ticketKeysHour = hour
 		sv.mu.Unlock()
 	}
 	return err

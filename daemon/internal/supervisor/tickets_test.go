@@ -122,16 +122,16 @@ func TestTheKeysOfAnHourAreSentOnce(t *testing.T) {
 	sv, _ := started(t)
 	for _, w := range sv.connected() {
 		sv.mu.Lock()
-		hour := w.tickets
+		hour := w.ticketKeysHour
 		sv.mu.Unlock()
 		if now := time.Now().Unix() / ticketHour; hour != now && hour != now-1 {
 			t.Errorf("worker %s has the keys of hour %d, want %d", w.name(), hour, now)
 		}
 		sv.mu.Lock()
-		w.tickets-- // the hour changes
+		w.ticketKeysHour-- // the hour changes
 		sv.mu.Unlock()
-		if err := sv.sendTickets(t.Context(), w, w.conn); err != nil || w.tickets != hour {
-			t.Errorf("hour %d, %v", w.tickets, err)
+		if err := sv.sendTickets(t.Context(), w, w.conn); err != nil || w.ticketKeysHour != hour {
+			t.Errorf("hour %d, %v", w.ticketKeysHour, err)
 		}
 	}
 }

@@ -372,7 +372,7 @@ func (sv *Supervisor) noteResponse(w *worker, stuck []bool) {
 	was := w.unresponsive || slices.Contains(w.stuck, true)
 	same := !w.unresponsive && equalStuck(w.stuck, stuck)
 	w.lastReply, w.unresponsive, w.stuck = time.Now(), false, stuck
-	if w.state != sv.state.version {
+	if w.stateVersion != sv.state.version {
 		wake(w.stateChanged)
 	}
 	sv.mu.Unlock()

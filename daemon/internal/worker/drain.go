@@ -30,11 +30,11 @@ func (p *process) terminate() {
 // caller holds mu.
 func (p *process) beginDrain(timeout, linger time.Duration) {
 	now, left := time.Now(), max(timeout, linger)
-	if p.draining && !now.Add(left).Before(p.end) {
+	if p.draining && !now.Add(left).Before(p.drainDeadline) {
 		return
 	}
-	p.end = now.Add(left)
-	p.server.Drain(now.Add(timeout), p.end) // also accepts the connections that are already queued
+	p.drainDeadline = now.Add(left)
+	p.server.Drain(now.Add(timeout), p.drainDeadline) // also accepts the connections that are already queued
 	if p.draining {
 		p.overdue.Reset(left + exitGrace)
 		return

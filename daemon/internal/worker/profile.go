@@ -18,7 +18,7 @@ const maxProfile = 16 << 20
 // runProfile records a profile and replies.
 func (p *process) runProfile(c *control.Conn, m control.Message) {
 	var data []byte
-	err := with(m, func(r api.ProfileRequest) (err error) {
+	err := decodeAndRun(m, func(r api.ProfileRequest) (err error) {
 		if !p.profiling.TryLock() {
 			return errors.New("it is recording another profile")
 		}

@@ -48,7 +48,7 @@ func (p *process) handle(c *control.Conn, m control.Message) {
 // runPrepare builds a configuration and replies.
 func (p *process) runPrepare(c *control.Conn, m control.Message) {
 	fds := m.Fds
-	err := with(m, func(d control.PackedConfig) error {
+	err := decodeAndRun(m, func(d control.PackedConfig) error {
 		fds = nil // unpack owns them
 		return p.prepare(c, d, m.Fds)
 	})
@@ -90,17 +90,17 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 	case control.OpTopClients:
 		return p.server.Clients(), nil, nil
 	case control.OpPurge:
-		err := with(m, func(c api.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
+		err := decodeAndRun(m, func(c api.CachePurge) error { return p.server.PurgeCache(context.Background(), c) })
 		return control.PurgeReply{Unrecorded: !p.server.PurgesRecorded()}, nil, err
 	case control.OpCached:
 		e, err := p.explainCache(m)
 		return e, nil, err
 	case control.OpServed:
 		var served bool
-		err := with(m, func(r control.ServedRequest) error { served = p.server.Served(r.Backend, r.Within); return nil })
+		err := decodeAndRun(m, func(r control.ServedRequest) error { served = p.server.Served(r.Backend, r.Within); return nil })
 		return served, nil, err
 	case control.OpCommit:
-		return nil, nil, with(m, p.commit)
+		return nil, nil, decodeAndRun(m, p.commit)
 	case control.OpAbort:
 		p.abort()
 		return nil, nil, nil
@@ -111,13 +111,13 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		fds, err := p.descriptor(m)
 		return nil, fds, err
 	case control.OpState:
-		return nil, nil, with(m, func(s state.State) error { p.server.SetState(s); return nil })
+		return nil, nil, decodeAndRun(m, func(s state.State) error { p.server.SetState(s); return nil })
 	case control.OpTickets:
-		return nil, nil, with(m, p.setTickets)
+		return nil, nil, decodeAndRun(m, p.setTickets)
 	case control.OpHeartbeat:
 		return nil, nil, p.mapHeartbeat(m.Fds)
 	case control.OpLogs:
-		return nil, nil, with(m, func(r control.LogsRequest) error { return p.logs(r, m.Fds) })
+		return nil, nil, decodeAndRun(m, func(r control.LogsRequest) error { return p.logs(r, m.Fds) })
 	case control.OpTake:
 		return nil, nil, p.receiveConnections(m)
 	case control.OpGive:
@@ -126,7 +126,7 @@ func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 		p.expectDetach()
 		return nil, nil, nil
 	case control.OpDrain:
-		return nil, nil, with(m, p.drainOn)
+		return nil, nil, decodeAndRun(m, p.drainOn)
 	}
 	return p.executeForSockets(m)
 }
@@ -137,11 +137,11 @@ func (p *process) executeForSockets(m control.Message) (body any, fds []int, err
 	case control.OpListen:
 		return nil, nil, p.listen(m)
 	case control.OpUnlisten:
-		return nil, nil, with(m, p.unlisten)
+		return nil, nil, decodeAndRun(m, p.unlisten)
 	case control.OpHeld:
 		return p.heldFrom(m)
 	case control.OpAccept:
-		return nil, nil, with(m, p.accept)
+		return nil, nil, decodeAndRun(m, p.accept)
 	case control.OpDatagrams:
 		return nil, nil, p.setDatagrams(m)
 	case control.OpSteering:
@@ -153,8 +153,8 @@ func (p *process) executeForSockets(m control.Message) (body any, fds []int, err
 
 // descriptor returns the requested descriptor, if it is one that the process keeps open for supervisors.
 func (p *process) descriptor(m control.Message) (fds []int, err error) {
-	err = with(m, func(fd int) error {
-		if !p.id.keeps(fd) {
+	err = decodeAndRun(m, func(fd int) error {
+		if !p.args.keeps(fd) {
 			return fmt.Errorf("descriptor %d is not for supervisors", fd)
 		}
 		fds = []int{fd}
@@ -164,7 +164,7 @@ func (p *process) descriptor(m control.Message) (fds []int, err error) {
 }
 
 func (p *process) explainCache(m control.Message) (e api.CacheExplanation, err error) {
-	err = with(m, func(q api.CacheQuery) (err error) {
+	err = decodeAndRun(m, func(q api.CacheQuery) (err error) {
 		ctx, cancel := context.WithTimeout(context.Background(), control.QuickTimeout)
 		defer cancel()
 		e, err = p.server.ExplainCache(ctx, q)
@@ -174,7 +174,7 @@ func (p *process) explainCache(m control.Message) (e api.CacheExplanation, err e
 }
 
 func (p *process) connections(m control.Message) (found stats.Connections, err error) {
-	err = with(m, func(q stats.ConnectionQuery) (err error) {
+	err = decodeAndRun(m, func(q stats.ConnectionQuery) (err error) {
 		ctx, cancel := context.WithTimeout(context.Background(), control.QuickTimeout)
 		defer cancel()
 		found, err = p.server.Connections(ctx, q)
@@ -183,8 +183,8 @@ func (p *process) connections(m control.Message) (found stats.Connections, err e
 	return found, err
 }
 
-// with decodes a request's body, and passes it to do.
-func with[T any](m control.Message, do func(T) error) error {
+// decodeAndRun decodes a request's body, and passes it to do.
+func decodeAndRun[T any](m control.Message, do func(T) error) error {
 	var body T
 	if err := json.Unmarshal(m.Body, &body); err != nil {
 		return fmt.Errorf("read %s: %w", m.Op, err)
@@ -356,14 +356,14 @@ func (p *process) acceptedSlots() map[int]int {
 		return out
 	}
 	for _, g := range p.assigned {
-		out[g.Slot] = min(max(g.Thread, 0), p.id.threads-1)
+		out[g.Slot] = min(max(g.Thread, 0), p.args.threads-1)
 	}
 	if !p.orphaned {
 		return out
 	}
 	for name := range p.sockets.stored {
 		if _, ok := out[name.Slot]; !ok {
-			out[name.Slot] = name.Slot % p.id.threads
+			out[name.Slot] = name.Slot % p.args.threads
 		}
 	}
 	return out
@@ -384,7 +384,7 @@ func (p *process) logs(r control.LogsRequest, fds []int) error {
 	if err := unix.Dup3(fds[0], unix.Stdout, 0); err != nil { // for fmt.Println in a filter
 		return fmt.Errorf("move stdout: %w", err)
 	}
-	if !r.Access || !p.id.access {
+	if !r.Access || !p.args.access {
 		return nil
 	}
 	if err := unix.Dup3(fds[1], control.FDAccess, unix.O_CLOEXEC); err != nil {

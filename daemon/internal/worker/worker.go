@@ -117,7 +117,7 @@ func (i arguments) name() string { return fmt.Sprintf("%d.%d", i.set, i.index) }
 // process is a running worker process.
 type process struct {
 	program Program
-	id      arguments
+	args    arguments
 	server  Server
 	log     *slog.Logger
 	level   *slog.LevelVar // log's level, set from the configuration
@@ -130,24 +130,24 @@ type process struct {
 
 	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
 
-	mu         sync.Mutex    // guards the fields below
-	supervisor *control.Conn // nil while none is connected
-	detaching  bool          // the supervisor has announced that it will disconnect
-	orphaned   bool          // the supervisor has gone, and no other one has connected yet
-	active     bool          // a supervisor has assigned slots to the worker
-	draining   bool          // the worker drains
-	sender     *connSender   // hands live connections to a new worker; nil unless that is in progress
-	drain      time.Duration
-	end        time.Time     // the drain deadline
-	overdue    *time.Timer   // fires exitGrace after end
-	unattended chan struct{} // closed when the next supervisor adopts the worker; nil while it has one
-	terminated bool          // it has received SIGTERM
-	sockets    socketStore
-	assigned   []control.SlotThread
-	datagrams  map[netip.AddrPort]datagramGroup // keyed by configured address
-	serving    *control.PackedConfig
-	config     *config.Config // the parsed form of serving
-	built      *built
+	mu            sync.Mutex    // guards the fields below
+	supervisor    *control.Conn // nil while none is connected
+	detaching     bool          // the supervisor has announced that it will disconnect
+	orphaned      bool          // the supervisor has gone, and no other one has connected yet
+	active        bool          // a supervisor has assigned slots to the worker
+	draining      bool          // the worker drains
+	sender        *connSender   // hands live connections to a new worker; nil unless that is in progress
+	drain         time.Duration
+	drainDeadline time.Time     // the drain deadline
+	overdue       *time.Timer   // fires exitGrace after end
+	unattended    chan struct{} // closed when the next supervisor adopts the worker; nil while it has one
+	terminated    bool          // it has received SIGTERM
+	sockets       socketStore
+	assigned      []control.SlotThread
+	datagrams     map[netip.AddrPort]datagramGroup // keyed by configured address
+	serving       *control.PackedConfig
+	config        *config.Config // the parsed form of serving
+	built         *built
 }
 
 // built is a configuration that has been prepared but not yet committed.
@@ -230,17 +230,17 @@ func (pr Program) newProcess(id arguments) (*process, error) {
 	level := new(slog.LevelVar)
 	log := journal.New(os.Stderr, level).With("worker", id.name(), "pid", os.Getpid())
 	p := &process{
-		program: pr, id: id, log: log, level: level, started: time.Now(), exit: make(chan int, 4),
+		program: pr, args: id, log: log, level: level, started: time.Now(), exit: make(chan int, 4),
 		drain: 30 * time.Second, sockets: newSocketStore(),
 	}
 	start := Start{Name: id.name(), Threads: id.threads, Log: log}
-	start.Flight, p.id.flight = newFlightRecorder(id.threads)
+	start.Flight, p.args.flight = newFlightRecorder(id.threads)
 	start.Cache = inheritedCache()
 	if start.Cache != nil {
-		p.id.cache = control.FDCache
-		start.Disks, p.id.disks = inheritedDisks()
+		p.args.cache = control.FDCache
+		start.Disks, p.args.disks = inheritedDisks()
 	}
-	start.Limits, p.id.limits = inheritedLimits()
+	start.Limits, p.args.limits = inheritedLimits()
 	if id.access {
 		unix.CloseOnExec(control.FDAccess)
 		start.Access = os.NewFile(control.FDAccess, "access log")
@@ -330,7 +330,7 @@ func (p *process) runControl(l *net.UnixListener) {
 			continue
 		}
 		cred, err := control.PeerProcess(u)
-		if err != nil || (int(cred.Uid) != p.id.owner && cred.Uid != 0 && int(cred.Uid) != os.Geteuid()) {
+		if err != nil || (int(cred.Uid) != p.args.owner && cred.Uid != 0 && int(cred.Uid) != os.Geteuid()) {
 			p.log.Warn("rejected a control connection", "err", err)
 			u.Close()
 			continue
@@ -393,10 +393,10 @@ func (p *process) handshake(c *control.Conn) error {
 
 func (p *process) hello() control.HelloReply {
 	h := control.HelloReply{
-		Protocol: control.Protocol, Version: p.program.Version, Set: p.id.set, Index: p.id.index,
-		Processes: p.id.processes, Threads: p.id.threads, PID: os.Getpid(), Started: p.started.UnixMilli(),
-		Active: p.active, Draining: p.draining, Drain: p.drain.Milliseconds(), Held: len(p.sockets.stored), Access: p.id.access,
-		Crash: p.id.crash, Flight: p.id.flight, Cache: p.id.cache, Disks: p.id.disks, Limits: p.id.limits, Unconfined: p.id.unconfined,
+		Protocol: control.Protocol, Version: p.program.Version, Set: p.args.set, Index: p.args.index,
+		Processes: p.args.processes, Threads: p.args.threads, PID: os.Getpid(), Started: p.started.UnixMilli(),
+		Active: p.active, Draining: p.draining, Drain: p.drain.Milliseconds(), Held: len(p.sockets.stored), Access: p.args.access,
+		Crash: p.args.crash, Flight: p.args.flight, Cache: p.args.cache, Disks: p.args.disks, Limits: p.args.limits, Unconfined: p.args.unconfined,
 	}
 	for _, g := range p.datagrams {
 		h.Datagrams = append(h.Datagrams, g.DatagramSockets)

@@ -100,7 +100,7 @@ func TestAWorkerRepliesInTheVersionOfItsSupervisor(t *testing.T) {
 	for theirs, want := range map[int]int{control.OldestProtocol - 1: control.Protocol, control.Protocol: control.Protocol, 0: control.Protocol, 99: control.Protocol} {
 		supervisor, c := connPair(t)
 		go supervisor.RunReplies(func(control.Message) {})
-		go (&process{id: arguments{processes: 1, threads: 1}}).handshake(c)
+		go (&process{args: arguments{processes: 1, threads: 1}}).handshake(c)
 		var h control.HelloReply
 		_, err := supervisor.Call(t.Context(), control.OpHello, control.HelloRequest{Protocol: theirs}, nil, &h)
 		if err != nil || h.Protocol != want {

@@ -24,7 +24,7 @@ import (
 // when it cannot succeed, because a rejected password does not count towards that limit.
 func MySQL(conn net.Conn, c *config.MySQLCheck, startTLS StartTLS) (detail string, err error) {
 	m := mysql{session: newSession(conn, "MySQL")}
-	if err := m.signIn(c, startTLS); err != nil {
+	if err := m.logIn(c, startTLS); err != nil {
 		return "", err
 	}
 	defer m.quit()
@@ -66,7 +66,7 @@ type challenge struct {
 	nonce  []byte
 }
 
-func (m *mysql) signIn(c *config.MySQLCheck, startTLS StartTLS) error {
+func (m *mysql) logIn(c *config.MySQLCheck, startTLS StartTLS) error {
 	offered, ch, err := m.greeting()
 	if err != nil {
 		return err

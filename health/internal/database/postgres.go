@@ -30,7 +30,7 @@ func Postgres(conn net.Conn, c *config.PostgresCheck, startTLS StartTLS) (detail
 			return "", err
 		}
 	}
-	switch err := p.signIn(c); {
+	switch err := p.logIn(c); {
 	case err == errNoPassword && c.Role != config.Primary && c.Role != config.Replica:
 		return "requests a password", nil
 	case err != nil:
@@ -77,8 +77,8 @@ func (p *postgres) requestTLS(start StartTLS) error {
 	return p.secure(start)
 }
 
-// signIn returns when the server is ready for a query.
-func (p *postgres) signIn(c *config.PostgresCheck) error {
+// logIn returns when the server is ready for a query.
+func (p *postgres) logIn(c *config.PostgresCheck) error {
 	const version = "\x00\x03\x00\x00"
 	err := p.send("", version+"user\x00"+c.User+"\x00database\x00"+c.Database+"\x00application_name\x00lbd-check\x00\x00")
 	if err != nil {

@@ -50,7 +50,7 @@ type Handover struct {
 // Link is a session with its socket.
 type Link struct {
 	monitor *Monitor
-	o       Options
+	opts    Options
 	wake    chan struct{}
 	packets chan Packet
 	stop    chan struct{}
@@ -64,7 +64,7 @@ type Link struct {
 
 // Start begins a session with a peer that has none yet.
 func (m *Monitor) Start(o Options) *Link {
-	l := &Link{monitor: m, o: o, session: New(o.Timers), port: firstSource + uint16(rand.IntN(1<<16-firstSource)),
+	l := &Link{monitor: m, opts: o, session: New(o.Timers), port: firstSource + uint16(rand.IntN(1<<16-firstSource)),
 		wake: make(chan struct{}, 1), packets: make(chan Packet, 16), stop: make(chan struct{}), done: make(chan struct{})}
 	if h := o.Previous; h != nil && h.Session != nil {
 		l.session, l.port = h.Session, h.Port
@@ -144,7 +144,7 @@ func (l *Link) run() {
 		}
 		l.setError(err)
 		if err == nil {
-			l.talk(conn)
+			l.runSession(conn)
 		}
 		if conn != nil {
 			conn.Close()
@@ -157,9 +157,9 @@ func (l *Link) run() {
 	}
 }
 
-// talk runs the session until it ends or needs a new socket. A connected socket keeps its original interface and source
+// runSession runs the session until it ends or needs a new socket. A connected socket keeps its original interface and source
 // address, so it can become stale.
-func (l *Link) talk(conn *net.UDPConn) {
+func (l *Link) runSession(conn *net.UDPConn) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -184,7 +184,7 @@ func (l *Link) talk(conn *net.UDPConn) {
 			}
 		}
 		if changed {
-			l.o.Changed()
+			l.opts.Changed()
 		}
 		if stale {
 			return
@@ -216,7 +216,7 @@ func (l *Link) setError(err error) {
 	l.err = err
 	l.mu.Unlock()
 	if changed {
-		l.o.Changed()
+		l.opts.Changed()
 	}
 }
 
@@ -226,10 +226,10 @@ var errRefused = errors.New("the router does not listen for BFD packets")
 
 // open returns the socket for the packets to the peer.
 func (l *Link) open() (*net.UDPConn, error) {
-	to := net.UDPAddrFromAddrPort(netip.AddrPortFrom(l.o.Peer, l.key().port))
+	to := net.UDPAddrFromAddrPort(netip.AddrPortFrom(l.opts.Peer, l.key().port))
 	from := &net.UDPAddr{Port: int(l.port)}
-	if l.o.Source.IsValid() {
-		from.IP = l.o.Source.AsSlice()
+	if l.opts.Source.IsValid() {
+		from.IP = l.opts.Source.AsSlice()
 	}
 	conn, err := net.DialUDP("udp", from, to)
 	if errors.Is(err, unix.EADDRINUSE) {
@@ -254,18 +254,18 @@ func (l *Link) open() (*net.UDPConn, error) {
 }
 
 func (l *Link) key() receiverKey {
-	if l.o.Multihop {
-		return receiverKey{multihopPort, l.o.Peer.Is4()}
+	if l.opts.Multihop {
+		return receiverKey{multihopPort, l.opts.Peer.Is4()}
 	}
-	return receiverKey{port, l.o.Peer.Is4()}
+	return receiverKey{port, l.opts.Peer.Is4()}
 }
 
 // remove unregisters a link, and closes its receiver if no other link uses it.
 func (m *Monitor) remove(l *Link) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.links[l.o.Peer] == l {
-		delete(m.links, l.o.Peer)
+	if m.links[l.opts.Peer] == l {
+		delete(m.links, l.opts.Peer)
 	}
 	for _, other := range m.links {
 		if other.key() == l.key() {

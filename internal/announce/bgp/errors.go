@@ -17,7 +17,7 @@ import (
 // Error is the reason why a session ended or did not begin, with its fix.
 type Error struct {
 	Text string
-	Do   string // what the operator should do; "" if lbd simply reconnects
+	Fix  string // what the operator should do; "" if lbd simply reconnects
 }
 
 func (e *Error) Error() string { return e.Text }
@@ -25,8 +25,8 @@ func (e *Error) Error() string { return e.Text }
 var (
 	errLength     = &Error{Text: "the router sent a message with an invalid length"}
 	errUnexpected = &Error{Text: "the router sent a message that does not fit the state of the session"}
-	errHoldTime   = &Error{Text: "the router proposes a hold time below 3 s", Do: "set a hold time of at least 3 s on the router, and use bfd to detect failures faster"}
-	errBFD        = &Error{Text: "the router does not answer BFD packets any more", Do: "check the link and the router"}
+	errHoldTime   = &Error{Text: "the router proposes a hold time below 3 s", Fix: "set a hold time of at least 3 s on the router, and use bfd to detect failures faster"}
+	errBFD        = &Error{Text: "the router does not answer BFD packets any more", Fix: "check the link and the router"}
 )
 
 func malformed(err error) error {
@@ -34,12 +34,12 @@ func malformed(err error) error {
 }
 
 func silent(hold time.Duration) error {
-	return &Error{Text: fmt.Sprintf("the hold time expired: the router sent nothing for %v", hold), Do: "check the link and the load of the router"}
+	return &Error{Text: fmt.Sprintf("the hold time expired: the router sent nothing for %v", hold), Fix: "check the link and the load of the router"}
 }
 
 func wrongAS(got, want uint32) error {
 	return &Error{Text: fmt.Sprintf("the router has AS %d, but the configuration expects AS %d", got, want),
-		Do: fmt.Sprintf("set `as: %d` for this peer in announce.bgp.peers", got)}
+		Fix: fmt.Sprintf("set `as: %d` for this peer in announce.bgp.peers", got)}
 }
 
 // notifications explains the notifications of a router, by code and subcode. Subcode 0
@@ -111,7 +111,7 @@ func explainConnect(err error, peer netip.Addr, password bool) error {
 	case errors.As(err, &timeout) && timeout.Timeout():
 		e := &Error{"the router does not answer on port 179", "check the address and firewalls, and whether the router requires a password (password_file)"}
 		if password {
-			e.Do = "check the password: with a wrong or missing one, the kernel of either side drops all packets of the connection. Then check the address and firewalls"
+			e.Fix = "check the password: with a wrong or missing one, the kernel of either side drops all packets of the connection. Then check the address and firewalls"
 		}
 		return e
 	}

@@ -53,12 +53,12 @@ type peer struct {
 	handover Handover     // valid once done is closed
 	tried    []netip.Addr // routers tried on the interface since the last session; only run uses it
 
-	mu       sync.Mutex // guards the fields below
-	prefixes []netip.Prefix
-	given    bool // Announce has been called; until then, inherited routes stay
-	why      uint8
-	state    api.BGPPeer
-	link     *bfd.Link // nil if the peer has no BFD session
+	mu        sync.Mutex // guards the fields below
+	prefixes  []netip.Prefix
+	hasRoutes bool // Announce has been called; until then, inherited routes stay
+	why       uint8
+	state     api.BGPPeer
+	link      *bfd.Link // nil if the peer has no BFD session
 }
 
 // start connects to a router, or continues a session with it. If after is set, it first
@@ -77,7 +77,7 @@ func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan s
 // announce changes the routes.
 func (p *peer) announce(prefixes []netip.Prefix) {
 	p.mu.Lock()
-	p.prefixes, p.given = prefixes, true
+	p.prefixes, p.hasRoutes = prefixes, true
 	p.mu.Unlock()
 	p.notify()
 }
@@ -122,7 +122,7 @@ func (p *peer) run(h *Handover, after <-chan struct{}) {
 		}
 		if err == nil {
 			stop := p.watchInterface(conn)
-			err = p.converse(conn, session)
+			err = p.runSession(conn, session)
 			stop()
 		}
 		conn = nil
@@ -197,10 +197,10 @@ func (p *peer) bfd() *bfd.Link {
 	return p.link
 }
 
-// converse runs a session until it fails or the peer ends, and then closes the connection. It delays the first routes
+// runSession runs a session until it fails or the peer ends, and then closes the connection. It delays the first routes
 // until BFD is up, because the router cannot detect a failure before that. If the node died in that window, the router
 // would send it traffic until the hold time expired.
-func (p *peer) converse(conn *net.TCPConn, s *Session) error {
+func (p *peer) runSession(conn *net.TCPConn, s *Session) error {
 	defer conn.Close()
 	in := newReader(conn)
 	defer in.stop()
@@ -302,7 +302,7 @@ func (p *peer) bfdState() bfd.State {
 // routes returns the wanted routes with their next hops, and the families without one.
 func (p *peer) routes(conn *net.TCPConn, s *Session) (routes map[netip.Prefix]netip.Addr, missing []string) {
 	p.mu.Lock()
-	prefixes, given := p.prefixes, p.given
+	prefixes, given := p.prefixes, p.hasRoutes
 	p.mu.Unlock()
 	if !given {
 		return s.Announced, nil
@@ -386,7 +386,7 @@ func (p *peer) failed(err error) {
 	}
 	changed := p.state.Error != reported.Text
 	p.state.State, p.state.VIPs, p.state.Problems = connecting, []netip.Addr{}, nil
-	p.state.Error, p.state.Do, p.state.Failed = reported.Text, reported.Do, time.Now()
+	p.state.Error, p.state.Do, p.state.Failed = reported.Text, reported.Fix, time.Now()
 	p.mu.Unlock()
 	if was == string(Established) || changed {
 		p.speaker.note(lb.Event{Time: time.Now(), Kind: "bgp.down", Subject: p.config.Name(), Detail: reported.Text})

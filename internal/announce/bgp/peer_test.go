@@ -48,7 +48,7 @@ func TestRoutesFollowTheAddressesOfTheInterface(t *testing.T) {
 	session.HoldTime = 0 // no keepalive wakes the session
 	session.Resume(time.Now())
 	ended := make(chan error, 1)
-	go func() { ended <- p.converse(conn.(*net.TCPConn), session) }()
+	go func() { ended <- p.runSession(conn.(*net.TCPConn), session) }()
 	for _, want := range [][]netip.Addr{{vip4.Addr()}, {vip4.Addr(), vip6.Addr()}} {
 		if !poll.Until(time.Minute, 10*time.Millisecond, func() bool { return slices.Equal(p.status().VIPs, want) }) {
 			t.Fatalf("the router has routes to %v, want %v", p.status().VIPs, want)

@@ -264,7 +264,7 @@ func TestErrorsNameTheirFix(t *testing.T) {
 		sent(t, s)
 		err := s.Receive(c.received, start)
 		var e *Error
-		if !errors.As(err, &e) || !strings.Contains(e.Text, c.text) || !strings.Contains(e.Do, c.do) {
+		if !errors.As(err, &e) || !strings.Contains(e.Text, c.text) || !strings.Contains(e.Fix, c.do) {
 			t.Errorf("%s: %#v, want %q with %q", c.name, err, c.text, c.do)
 		}
 		wants(t, s, c.name, c.reply...)

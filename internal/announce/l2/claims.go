@@ -33,7 +33,7 @@ var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yie
 // claims decides for which VIPs this node probes, replies and sends announcements. It uses
 // no clock and no I/O.
 type claims struct {
-	of         map[netip.Addr]*claim
+	byVIP      map[netip.Addr]*claim
 	assignment steering.Assignment
 	events     []lb.Event // not reported yet
 	unlinked   bool       // no interface has a link, so probes prove nothing
@@ -41,7 +41,7 @@ type claims struct {
 
 type claim struct {
 	state     steering.ClaimState
-	next      time.Time // when to send the next frame, or when the state ends
+	dueAt     time.Time // when to send the next frame, or when the state ends
 	sent      int       // probes or announcements in this state
 	announced time.Time // the last announcement
 
@@ -58,9 +58,9 @@ type output struct {
 
 // newClaims starts with the VIPs in held, for which an earlier process was already replying.
 func newClaims(held []netip.Addr, now time.Time) *claims {
-	c := &claims{of: map[netip.Addr]*claim{}}
+	c := &claims{byVIP: map[netip.Addr]*claim{}}
 	for _, vip := range held {
-		c.of[vip] = &claim{state: steering.ClaimReplying, next: now.Add(announceEvery)} // assign announces them
+		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)} // assign announces them
 	}
 	return c
 }
@@ -70,26 +70,26 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 	again := a.Epoch != c.assignment.Epoch
 	c.assignment = a
 	for _, vip := range a.VIPs {
-		one := c.of[vip]
+		one := c.byVIP[vip]
 		switch {
 		case one == nil && slices.Contains(a.Inherited, vip):
-			c.of[vip] = &claim{state: steering.ClaimProbing, next: now, sent: probes}
+			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now, sent: probes}
 		case one == nil:
-			c.of[vip] = &claim{state: steering.ClaimProbing, next: now}
+			c.byVIP[vip] = &claim{state: steering.ClaimProbing, dueAt: now}
 		case one.state == steering.ClaimYielding || one.state == steering.ClaimReplying && again:
-			one.state, one.next, one.sent = steering.ClaimReplying, now, 0
+			one.state, one.dueAt, one.sent = steering.ClaimReplying, now, 0
 		}
 	}
-	for vip, one := range c.of {
+	for vip, one := range c.byVIP {
 		if a.Peers[one.foreign] != "" { // the host turned out to be a node whose gossip record arrived late
 			one.foreign, one.reported = "", false
 		}
 		switch {
 		case slices.Contains(a.VIPs, vip) || one.state == steering.ClaimYielding:
 		case one.state == steering.ClaimReplying:
-			one.state, one.next = steering.ClaimYielding, now.Add(yieldFor)
+			one.state, one.dueAt = steering.ClaimYielding, now.Add(yieldFor)
 		default:
-			delete(c.of, vip)
+			delete(c.byVIP, vip)
 		}
 	}
 }
@@ -98,25 +98,25 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 // because hosts may have missed the earlier ones.
 func (c *claims) relink(linked bool, now time.Time) {
 	c.unlinked = !linked
-	for _, one := range c.of {
+	for _, one := range c.byVIP {
 		if one.state != steering.ClaimYielding {
-			one.next, one.sent = now, 0
+			one.dueAt, one.sent = now, 0
 		}
 	}
 }
 
 // hear handles a message from another host that is using a VIP's address.
 func (c *claims) hear(m message, now time.Time) {
-	one, mac := c.of[m.vip], m.mac.String()
+	one, mac := c.byVIP[m.vip], m.mac.String()
 	switch {
 	case one == nil || one.state == steering.ClaimYielding:
 	case c.assignment.Peers[mac] != "":
 		if one.state == steering.ClaimReplying { // hosts may have stored its MAC address
-			one.next = earlier(one.next, now.Add(time.Second))
+			one.dueAt = earlier(one.dueAt, now.Add(time.Second))
 		}
 	case one.state == steering.ClaimReplying:
 		one.foreign, one.heard = mac, now
-		one.next = earlier(one.next, later(now, one.announced.Add(defendEvery)))
+		one.dueAt = earlier(one.dueAt, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
 	default:
 		// Just after its start, a node does not know its peers' MAC addresses yet. So it reports a conflict only if the
@@ -127,7 +127,7 @@ func (c *claims) hear(m message, now time.Time) {
 			return
 		}
 		one.foreign, one.heard = mac, now
-		one.state, one.next, one.sent = steering.ClaimConflict, now.Add(retryAfter), 0
+		one.state, one.dueAt, one.sent = steering.ClaimConflict, now.Add(retryAfter), 0
 	}
 }
 
@@ -141,12 +141,12 @@ func (c *claims) reportConflict(vip netip.Addr, one *claim, does string) {
 // step returns the frames that are due, and the time of the next step.
 func (c *claims) step(now time.Time) (due []output, next time.Time) {
 	next = now.Add(announceEvery)
-	for _, vip := range slices.SortedFunc(maps.Keys(c.of), netip.Addr.Compare) {
-		one := c.of[vip]
-		if !now.Before(one.next) {
+	for _, vip := range slices.SortedFunc(maps.Keys(c.byVIP), netip.Addr.Compare) {
+		one := c.byVIP[vip]
+		if !now.Before(one.dueAt) {
 			due = append(due, c.advance(vip, one, now)...)
 		}
-		next = earlier(next, one.next)
+		next = earlier(next, one.dueAt)
 	}
 	return due, next
 }
@@ -155,14 +155,14 @@ func (c *claims) step(now time.Time) (due []output, next time.Time) {
 func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	switch {
 	case one.state == steering.ClaimYielding:
-		delete(c.of, vip)
+		delete(c.byVIP, vip)
 		c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
 		return nil
 	case c.unlinked:
-		one.next = now.Add(announceEvery) // relink brings this forward when a link returns
+		one.dueAt = now.Add(announceEvery) // relink brings this forward when a link returns
 		return nil
 	case one.state != steering.ClaimReplying && one.sent < probes:
-		one.sent, one.next = one.sent+1, now.Add(probeEvery)
+		one.sent, one.dueAt = one.sent+1, now.Add(probeEvery)
 		return []output{{vip, true}}
 	case one.state != steering.ClaimReplying:
 		*one = claim{state: steering.ClaimReplying}
@@ -174,13 +174,13 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	if one.sent < len(pauses) {
 		pause = pauses[one.sent]
 	}
-	one.sent, one.announced, one.next = one.sent+1, now, now.Add(pause)
+	one.sent, one.announced, one.dueAt = one.sent+1, now, now.Add(pause)
 	return []output{{vip, false}}
 }
 
 // replying returns the VIPs for which this node replies.
 func (c *claims) replying() (vips []netip.Addr) {
-	for vip, one := range c.of {
+	for vip, one := range c.byVIP {
 		if one.state == steering.ClaimReplying || one.state == steering.ClaimYielding {
 			vips = append(vips, vip)
 		}
@@ -192,7 +192,7 @@ func (c *claims) replying() (vips []netip.Addr) {
 // list returns the claims for the status, sorted by VIP.
 func (c *claims) list() []steering.Claim {
 	var all []steering.Claim
-	for vip, one := range c.of {
+	for vip, one := range c.byVIP {
 		l := steering.Claim{VIP: vip, State: one.state}
 		if one.reported {
 			l.MAC = one.foreign

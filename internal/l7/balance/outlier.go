@@ -74,7 +74,7 @@ func (t tally) likelihood() float64 {
 
 type episode struct {
 	own         tally
-	notOthers   tally      // the part of the pool's counts that predates the episode or belongs to this backend
+	excluded    tally      // the part of the pool's counts that predates the episode or belongs to this backend
 	onlyClient  netip.Addr // the client that had all the failures; invalid if there were several
 	passed      int        // successes in a row
 	suspendedAt time.Duration
@@ -98,7 +98,7 @@ func (m *Monitor) compare(s *Stats) (evidence float64, isAlike bool) {
 }
 
 func (m *Monitor) others(e *episode) tally {
-	return tally{m.successes.Load() - e.notOthers.successes, m.failures - e.notOthers.failures}
+	return tally{m.successes.Load() - e.excluded.successes, m.failures - e.excluded.failures}
 }
 
 func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
@@ -117,7 +117,7 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 		s.needsTwoClientsUntil = now + maxBackoff
 		m.setStanding(s, healthy)
 	case standing == observed:
-		e.notOthers.successes++
+		e.excluded.successes++
 		if _, isAlike := m.compare(s); isAlike || !m.policy.compares() {
 			m.setStanding(s, healthy)
 		}
@@ -160,7 +160,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	e.own.failures++
 	if standing == observed {
 		m.failures++
-		e.notOthers.failures++
+		e.excluded.failures++
 	}
 	if e.own.failures > 1 {
 		m.reorder.Store(true)
@@ -198,7 +198,7 @@ func (m *Monitor) mayEject(now time.Duration) bool {
 
 func (m *Monitor) eject(s *Stats, now time.Duration) bool {
 	m.setStanding(s, ejected)
-	*s.episode = episode{notOthers: tally{m.successes.Load(), m.failures}, ejections: s.episode.ejections + 1}
+	*s.episode = episode{excluded: tally{m.successes.Load(), m.failures}, ejections: s.episode.ejections + 1}
 	if m.ejected == nil {
 		m.ejected = map[*Stats]Ejection{}
 	}
@@ -219,7 +219,7 @@ func (m *Monitor) setStanding(s *Stats, to int32) {
 	switch {
 	case from == healthy && to != healthy:
 		m.episodes.Add(1)
-		s.episode = &episode{notOthers: tally{m.successes.Load(), m.failures}}
+		s.episode = &episode{excluded: tally{m.successes.Load(), m.failures}}
 	case from != healthy && to == healthy:
 		m.episodes.Add(-1)
 		s.episode = nil

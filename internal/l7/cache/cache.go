@@ -111,9 +111,9 @@ type thread struct {
 	fromOwners map[*fetch]struct{} // fetches that have an exchange with another node
 }
 
-// keep saves fields as the thread's scratch space. It clears them first, because their strings would keep other memory
+// recycleFields saves fields as the thread's scratch space. It clears them first, because their strings would keep other memory
 // alive.
-func (t *thread) keep(fields []l7.Field) {
+func (t *thread) recycleFields(fields []l7.Field) {
 	clear(fields)
 	t.fields = fields[:0]
 }

@@ -145,7 +145,7 @@ func (r *Reader) sendBuffered() bool {
 	complete := b.offset == b.end || b.end < 0 && d.ended
 	switch {
 	case complete && b.boundary == "":
-		r.letGo()
+		r.releaseAll()
 		r.x.UpstreamBody(p, true)
 		return false
 	case complete:

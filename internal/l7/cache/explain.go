@@ -71,7 +71,7 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 			r := c.newReader(x)
 			r.explains = true
 			r.explain(i)
-			if x.Filters()[c.place].Skipped {
+			if x.Filters()[c.filterIndex].Skipped {
 				i.answer(telemetry.CachePass, "the request skips the cache filter because of its when or unless")
 			}
 		}

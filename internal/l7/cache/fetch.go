@@ -145,7 +145,7 @@ func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
 		fields = append(fields, l7.Field{Name: "Range", Value: r.firstSlice()})
 	}
 	f.copyRequest(r.request, fields)
-	t.keep(fields)
+	t.recycleFields(fields)
 	if x.CheckedRequest() != nil && !refreshes {
 		f.parsed = f.text // the parser has checked what was copied
 	}
@@ -251,7 +251,7 @@ func (f *fetch) HasClient() bool {
 
 func (f *fetch) SendInterim(status int, h l7.Header) {
 	if f.owner.node != nil {
-		f.ownerWorks()
+		f.onOwnerKeepAlive()
 	} else if r := f.waiting(); r != nil {
 		r.x.UpstreamInterim(status, h)
 	}

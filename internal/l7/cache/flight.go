@@ -248,12 +248,12 @@ func (w *flight) detach(f *fetch) {
 // TimedOut ends a request whose fetch brought no response in time. It gets the stale response if
 // the rules allow it.
 func (r *Reader) TimedOut() {
-	if r.reportsWork() {
+	if r.sendKeepAlive() {
 		return
 	}
 	now := r.thread.Loop.Time()
 	preloading := r.Body.preloading
-	r.letGo()
+	r.releaseAll()
 	o, state := r.find(now)
 	if !preloading && isStored(state) && r.load(o) && r.stored.UseOnError(now) {
 		r.failures++

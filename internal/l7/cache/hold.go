@@ -55,8 +55,8 @@ type heldPiece struct {
 	charged    bool // set only on the last of consecutive pieces in one segment
 }
 
-// secure begins the response when its bytes are pinned. It returns false if the request passes.
-func (r *Reader) secure(now time.Time) bool {
+// pinAndBegin begins the response when its bytes are pinned. It returns false if the request passes.
+func (r *Reader) pinAndBegin(now time.Time) bool {
 	b := &r.Body
 	state := b.Object.State()
 	if state == cachestore.Filling && !r.readsOwnFetch() && !b.Object.MarkRead(now) {
@@ -231,7 +231,7 @@ func (r *Reader) refetch(now time.Time) bool {
 		return r.pass(httpcache.Full)
 	}
 	version := r.Body.Object.Version()
-	r.letGo()
+	r.releaseAll()
 	r.incomplete, r.result, r.confirmed, r.updated = true, telemetry.CacheNone, false, nil
 	r.cache.Forget(r.thread, r.key, version, now, httpcache.None)
 	return r.lookUp()

@@ -128,9 +128,9 @@ func (r *Reader) awaitsInvalidation() bool {
 // MaxInvalidatedWaits is how many fetches of other requests are invalidated before a request stops waiting.
 const MaxInvalidatedWaits = 2
 
-// waitsInVain reports whether invalidations keep removing the responses that the request waits for. Each fetch then
+// keepsBeingInvalidated reports whether invalidations keep removing the responses that the request waits for. Each fetch then
 // serves only the request that caused it, so waiting requests would be served one at a time.
-func (r *Reader) waitsInVain() bool {
+func (r *Reader) keepsBeingInvalidated() bool {
 	s := &r.invalidation
 	if at := r.cache.Store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {
 		s.seen = at

@@ -86,8 +86,8 @@ func (f *fetch) addressOwner(r *engine.Internal) {
 	f.thread.fromOwners[f] = struct{}{}
 }
 
-// ownerWorks is called for each 102 that the owner sends.
-func (f *fetch) ownerWorks() {
+// onOwnerKeepAlive is called for each 102 that the owner sends.
+func (f *fetch) onOwnerKeepAlive() {
 	f.owner.node.Reachability().Connected()
 	if f.owner.silent {
 		f.thread.Loop.Set(&f.timer, maxSilence*f.thread.cache.OwnerWait, f)

@@ -81,9 +81,9 @@ func (r *Reader) longestWait() time.Duration {
 	return min(workEvery, longest)
 }
 
-// reportsWork sends another 102 to the requesting node and keeps waiting. It reports false once timeout.request has
+// sendKeepAlive sends another 102 to the requesting node and keeps waiting. It reports false once timeout.request has
 // elapsed, or if the request is not from a node.
-func (r *Reader) reportsWork() bool {
+func (r *Reader) sendKeepAlive() bool {
 	x := r.x
 	if r.fromNode == nil || r.thread.Loop.Now()-x.StartedAt >= x.Timeout.Request {
 		return false

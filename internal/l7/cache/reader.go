@@ -128,7 +128,7 @@ func (r *Reader) Release() {
 		httpmsg.SpoilFields(r.response.Header)
 		poison.Fill(r.text)
 	}
-	r.letGo()
+	r.releaseAll()
 	t.readers.Put(r)
 }
 
@@ -200,7 +200,7 @@ func (r *Reader) prepare() *l7.Error {
 // edit runs the Upstream phases of the cache and of the filters before it on r.request.
 func (r *Reader) edit() *l7.Error {
 	r.compose()
-	if err := r.x.EditUpstreamRequest(r.cache.place + 1); err != nil {
+	if err := r.x.EditUpstreamRequest(r.cache.filterIndex + 1); err != nil {
 		return err
 	}
 	r.removeIgnored() // a filter may have changed the query
@@ -253,7 +253,7 @@ func (r *Reader) lookUp() bool {
 	case cachestore.Refused:
 		return r.pass(httpcache.UncacheableBefore)
 	case cachestore.Fetching:
-		if r.waitsInVain() {
+		if r.keepsBeingInvalidated() {
 			return r.pass(httpcache.Purged)
 		}
 		return r.wait()
@@ -416,7 +416,7 @@ func (r *Reader) Refresh(version uint64, now time.Time) {
 // pass lets the request continue without the cache, and returns false as the result for lookUp. A request from another
 // node is rejected instead.
 func (r *Reader) pass(reason httpcache.Reason) bool {
-	r.letGo()
+	r.releaseAll()
 	r.result, r.reason = telemetry.CachePass, reason
 	if r.fromNode != nil {
 		r.failWith(errNotStored)
@@ -441,7 +441,7 @@ func (r *Reader) proceed() {
 // retryLookUp is lookUp for a request that waited, perhaps for slices of the response that it has found.
 func (r *Reader) retryLookUp() bool {
 	if r.Body.preloading {
-		return r.secure(r.thread.Loop.Time())
+		return r.pinAndBegin(r.thread.Loop.Time())
 	}
 	return r.lookUp()
 }
@@ -459,13 +459,13 @@ func (r *Reader) failWith(e *l7.Error) {
 	if e == nil {
 		e = &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true}
 	}
-	r.letGo()
+	r.releaseAll()
 	r.x.DetachUpstream()
 	r.x.Fail(e)
 }
 
-// letGo leaves the flight, detaches the fetch and releases the pinned objects.
-func (r *Reader) letGo() {
+// releaseAll leaves the flight, detaches the fetch and releases the pinned objects.
+func (r *Reader) releaseAll() {
 	if r.flight != nil {
 		r.flight.leave(r)
 	}

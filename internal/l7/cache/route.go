@@ -25,11 +25,11 @@ type RouteCache struct {
 	shape string // digest of the filters that shape what is stored, which is part of the keys
 	rules string // digest of the settings that decide what is stored, see nodeRouteKey
 
-	place      int          // index of the cache filter in the route's chain
-	edits      bool         // the cache filter or an earlier one has an Upstream phase
-	identifies []int        // indexes of earlier filters that identify the user
-	selecting  []int        // indexes of earlier filters that change the key if they are skipped
-	inner      engine.Chain // the filters after the cache
+	filterIndex int          // index of the cache filter in the route's chain
+	edits       bool         // the cache filter or an earlier one has an Upstream phase
+	identifies  []int        // indexes of earlier filters that identify the user
+	selecting   []int        // indexes of earlier filters that change the key if they are skipped
+	inner       engine.Chain // the filters after the cache
 
 	ownerRoute *engine.Route // used for requests to a response's owner, see owner.go
 	forNodes   bool          // this cache serves requests from other nodes
@@ -44,7 +44,7 @@ const minBodies = 8
 // newRouteCache divides the filters of a route at the cache.
 func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cachestore.Store, files *certs.Files) *RouteCache {
 	s := filters[at].Cache
-	r := &RouteCache{settings: s, place: at, Store: store, inner: engine.NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
+	r := &RouteCache{settings: s, filterIndex: at, Store: store, inner: engine.NewChain(filters[at+1:]), ownerRoute: newOwnerRoute(c)}
 	r.limit = s.MaxObject
 	if size := store.Stats().Size / minBodies; r.limit == 0 || size < r.limit {
 		r.limit = size

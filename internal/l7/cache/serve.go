@@ -84,7 +84,7 @@ func (r *Reader) serve(o cachestore.Object, state cachestore.State, now time.Tim
 	case o.InParts() && !r.wantsPart() && len(r.vary.names) > 0: // servers do not compress ranges
 		return r.refetch(now)
 	case state != cachestore.Whole || b.length > cacheChunk || !o.InOnePiece():
-		return r.secure(now)
+		return r.pinAndBegin(now)
 	}
 	b.held.done = true
 	r.begin(now)
@@ -110,7 +110,7 @@ func (r *Reader) begin(now time.Time) {
 	}
 	x.Upstream = r
 	if !r.sendsBody() {
-		r.letGo()
+		r.releaseAll()
 		x.UpstreamHead(&r.response, true)
 		return
 	}
@@ -275,7 +275,7 @@ func (r *Reader) sendPiece() bool {
 		b.end = b.Object.Size()
 	}
 	if b.offset == b.end {
-		r.letGo()
+		r.releaseAll()
 		r.x.UpstreamBody(nil, true)
 		return false
 	}
@@ -315,7 +315,7 @@ func (r *Reader) sendPart(part cachestore.Slice, whole bool) {
 		p = b.copied
 	}
 	if last {
-		r.letGo()
+		r.releaseAll()
 	}
 	x.UpstreamBody(p, last)
 }
@@ -340,7 +340,7 @@ func (r *Reader) sendSeparator() {
 	ranges := b.answer.Ranges()
 	if b.next == len(ranges) {
 		b.text = httpcache.AppendPartsEnd(b.text[:0], b.boundary)
-		r.letGo()
+		r.releaseAll()
 		r.x.UpstreamBody(b.text, true)
 		return
 	}
@@ -380,7 +380,7 @@ func (r *Reader) awaitBody(state cachestore.State, found bool) {
 // cutOff aborts a response that the client has received in part.
 func (r *Reader) cutOff() {
 	x := r.x
-	r.letGo()
+	r.releaseAll()
 	x.UpstreamFailed(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true})
 }
 
@@ -420,7 +420,7 @@ func (r *Reader) ResumeBody() {
 	}
 }
 
-func (r *Reader) Abort() { r.letGo() }
+func (r *Reader) Abort() { r.releaseAll() }
 
 // relay sends the request an unstored response directly from the fetch. answer gives the status for the client and at
 // most one range.

@@ -240,7 +240,7 @@ func (f *fetch) store(o *httpcache.Object, res *httpcache.Response) httpcache.Re
 	}
 	t := f.thread
 	fields := httpcache.AppendStored(t.fields[:0], res.Fields, res.Received)
-	defer t.keep(fields)
+	defer t.recycleFields(fields)
 	t.Scratch = appendHead(t.Scratch[:0], o, f.lastFetch(), f.variant(), fields)
 	if err := fill.Head(t.Scratch, f.meta(o, fields, res.Length)); err != nil {
 		if fill != f.claim {

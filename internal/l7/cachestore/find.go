@@ -30,7 +30,7 @@ func (s *Store) find(lane uint8, key []byte, now time.Time, count bool) (Object,
 		state, o := s.resolve(lane, &b[i], e, hash, key, now)
 		if o.s != nil {
 			if count {
-				remember(&b[i], o.entry())
+				countHit(&b[i], o.entry())
 			}
 			return o, state
 		}

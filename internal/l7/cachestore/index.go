@@ -112,8 +112,8 @@ func replace(at *atomic.Uint64, old, with entry) bool {
 	}
 }
 
-// remember counts a hit of the record that the entry refers to. A lost update costs nothing.
-func remember(at *atomic.Uint64, record entry) {
+// countHit counts a hit of the record that the entry refers to. A lost update costs nothing.
+func countHit(at *atomic.Uint64, record entry) {
 	if now := entry(at.Load()); now.hits() < maxHits && now.same(record) {
 		at.CompareAndSwap(uint64(now), uint64(now.withHits(now.hits()+1)))
 	}

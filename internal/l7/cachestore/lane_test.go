@@ -23,8 +23,8 @@ func TestThePinsOfAThreadKeepASegmentUntilItsProcessEnds(t *testing.T) {
 	o, _ := s.FindFor(3, []byte("a"), time.Now())
 	part, _ := o.Body(0)
 	o.Release()
-	s.buryDead()
-	other.buryDead()
+	s.releaseDeadEntries()
+	other.releaseDeadEntries()
 	if own, first := s.pinCount(3, o.segment).Load(), s.pinCount(0, o.segment).Load(); own != 1 || first != 0 || !other.pinned(o.segment) {
 		t.Fatalf("the thread has %d pins and the first one %d", own, first)
 	}
@@ -37,5 +37,5 @@ func TestThePinsOfAThreadKeepASegmentUntilItsProcessEnds(t *testing.T) {
 	if err := s.unmap(); err != nil { // as after a kill
 		t.Fatal(err)
 	}
-	eventually(t, "the pins of an ended process are void", func() bool { other.buryDead(); return !other.pinned(o.segment) })
+	eventually(t, "the pins of an ended process are void", func() bool { other.releaseDeadEntries(); return !other.pinned(o.segment) })
 }

@@ -51,7 +51,7 @@ func (s *Store) maintain() bool {
 	}
 	defer s.unlock(lockMaintenance)
 	defer func() { s.header.maintained.Store(time.Now().UnixNano()) }()
-	s.buryDead()
+	s.releaseDeadEntries()
 	short := s.readyHints() < s.reserve() && s.prepare()
 	s.maintainDisks()
 	if s.sweep() || short {
@@ -62,7 +62,7 @@ func (s *Store) maintain() bool {
 
 // prepare fills the reserve of ready segments. It reports whether it has to continue soon.
 func (s *Store) prepare() (short bool) {
-	t := s.takeStock()
+	t := s.scanSegments()
 	for _, segment := range t.punched {
 		if t.ready >= s.reserve() {
 			return false
@@ -89,8 +89,8 @@ func (s *Store) prepare() (short bool) {
 	return false
 }
 
-// stock is the result of one scan of the segment table.
-type stock struct {
+// segmentScan is the result of one scan of the segment table.
+type segmentScan struct {
 	ready            int
 	punched          []uint32 // not more than the reserve needs
 	newcomers, main  []aged   // the oldest ones, oldest first
@@ -103,9 +103,9 @@ type aged struct {
 	segment uint32
 }
 
-// takeStock scans the segment table. It also finishes the work of a maintenance process that was killed.
-func (s *Store) takeStock() *stock {
-	t := &stock{}
+// scanSegments scans the segment table. It also finishes the work of a maintenance process that was killed.
+func (s *Store) scanSegments() *segmentScan {
+	t := &segmentScan{}
 	hinted := map[uint64]bool{}
 	for i := range s.header.ready {
 		hinted[s.header.ready[i].Load()] = true
@@ -160,7 +160,7 @@ func addOldest(list []aged, a aged) []aged {
 
 // victim selects the next segment to evict. A tenth of the memory is for new records (S3-FIFO,
 // Yang et al., SOSP 2023): most objects are never asked for again, and leave early.
-func (t *stock) victim() (uint32, bool) {
+func (t *segmentScan) victim() (uint32, bool) {
 	from, n := &t.main, &t.mainN
 	if len(t.newcomers) > 0 && (len(t.main) == 0 || t.newcomerN*10 > t.newcomerN+t.mainN) {
 		from, n = &t.newcomers, &t.newcomerN

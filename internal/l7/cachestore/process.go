@@ -77,7 +77,7 @@ func (s *Store) addLanes(n int) {
 
 // occupyEntry makes an entry a lane of this process, which holds its lock.
 func (s *Store) occupyEntry(i int) {
-	s.bury(i)
+	s.releaseEntry(i)
 	s.processes[i].pid.Store(uint64(os.Getpid()))
 	s.processes[i].used.Store(1)
 	s.lanes = append(s.lanes, lane{i, s.pinsOf(i)})
@@ -89,14 +89,14 @@ func (s *Store) pinCount(lane uint8, segment uint32) *atomic.Uint32 {
 
 func (s *Store) leave() {
 	for _, l := range s.lanes {
-		s.bury(l.entry)
+		s.releaseEntry(l.entry)
 		s.unlock(l.entry)
 	}
 }
 
-// bury releases everything that an abandoned entry owned. The caller holds the entry's lock. If the caller is killed
+// releaseEntry releases everything that an abandoned entry owned. The caller holds the entry's lock. If the caller is killed
 // halfway, the next process to get the lock repeats the work.
-func (s *Store) bury(i int) {
+func (s *Store) releaseEntry(i int) {
 	p := &s.processes[i]
 	p.life.Add(1) // its claims, and the records that it was filling, are void from here on
 	for n := range s.segments {
@@ -108,12 +108,12 @@ func (s *Store) bury(i int) {
 	}
 }
 
-// buryDead looks for entries whose process ended without leaving.
-func (s *Store) buryDead() {
+// releaseDeadEntries looks for entries whose process ended without leaving.
+func (s *Store) releaseDeadEntries() {
 	for i := range s.processes {
 		isOwn := func(l lane) bool { return l.entry == i } // the process would get its own lock again
 		if s.processes[i].used.Load() != 0 && !slices.ContainsFunc(s.lanes, isOwn) && s.lock(i) {
-			s.bury(i)
+			s.releaseEntry(i)
 			s.unlock(i)
 		}
 	}

@@ -8,10 +8,10 @@ import (
 
 // Writer stores objects for one goroutine, such as an event loop.
 type Writer struct {
-	s     *Store
-	queue segmentState // the queue that its sealed segments join
-	now   *openSegment
-	fills []*Fill // ended Fills, kept for reuse
+	s       *Store
+	queue   segmentState // the queue that its sealed segments join
+	current *openSegment
+	fills   []*Fill // ended Fills, kept for reuse
 }
 
 const maxFills = 64
@@ -54,15 +54,15 @@ func (s *Store) NewWriter() *Writer { return &Writer{s: s, queue: stateNewcomer}
 
 // Close seals the writer's segment. All its fetches must have ended.
 func (w *Writer) Close() {
-	g := w.now
-	w.now = nil
+	g := w.current
+	w.current = nil
 	if g != nil {
 		w.sealIdle(g)
 	}
 }
 
 func (w *Writer) sealIdle(g *openSegment) {
-	if g.fills == 0 && g != w.now {
+	if g.fills == 0 && g != w.current {
 		w.s.seal(g.number, w.s.process, w.queue)
 	}
 }
@@ -70,7 +70,7 @@ func (w *Writer) sealIdle(g *openSegment) {
 // allocate reserves size bytes, a multiple of unit, for a record. The record exists for others
 // when its extent is stored. The caller calls finish in the end.
 func (w *Writer) allocate(size int64) (*openSegment, int64, bool) {
-	old := w.now
+	old := w.current
 	if old != nil {
 		if at, ok := old.fit(w.s, size); ok {
 			old.fills++
@@ -85,12 +85,12 @@ func (w *Writer) allocate(size int64) (*openSegment, int64, bool) {
 	if !ok {
 		return nil, 0, false
 	}
-	w.now = &openSegment{number: number, fills: 1}
-	at, _ := w.now.fit(w.s, size)
+	w.current = &openSegment{number: number, fills: 1}
+	at, _ := w.current.fit(w.s, size)
 	if old != nil {
 		w.sealIdle(old)
 	}
-	return w.now, at, true
+	return w.current, at, true
 }
 
 // fit finds space in a hole, or behind the last record.
@@ -122,7 +122,7 @@ func (g *openSegment) fit(s *Store, size int64) (int64, bool) {
 // shared memory.
 type part struct {
 	Object
-	g        *openSegment
+	open     *openSegment
 	offset   int64 // in the segment
 	reserved int64
 	written  int64 // bytes of the body in this record
@@ -149,12 +149,12 @@ func (w *Writer) create(b blank, head []byte, m Meta) (part, error) {
 	shape := shapeOf(len(b.key), len(m.Tags), len(head))
 	p := part{reserved: roundUp(int64(shape.body)+b.inline, unit)}
 	var ok bool
-	p.g, p.offset, ok = w.allocate(p.reserved)
+	p.open, p.offset, ok = w.allocate(p.reserved)
 	if !ok {
 		w.s.header.refused.Add(1)
 		return part{}, ErrFull
 	}
-	p.Object = w.s.objectAt(p.g.number, p.offset, shape, uint32(b.inline))
+	p.Object = w.s.objectAt(p.open.number, p.offset, shape, uint32(b.inline))
 	r := p.r
 	r.hash, r.version, r.fetched, r.length = b.hash, b.version, b.started.UnixNano(), b.length
 	r.state.Store(uint64(b.state) | w.s.owner<<8)
@@ -181,7 +181,7 @@ func (w *Writer) create(b blank, head []byte, m Meta) (part, error) {
 
 // finish gives back the space that a record did not use and counts the record as complete.
 func (w *Writer) finish(p *part) {
-	g, used := p.g, roundUp(int64(p.shape.body)+p.written, unit)
+	g, used := p.open, roundUp(int64(p.shape.body)+p.written, unit)
 	if rest := p.reserved - used; rest > 0 {
 		// Write the header of the remainder before shortening the record, so that a concurrent walk over the segment
 		// always finds a valid extent.
@@ -206,11 +206,11 @@ func (w *Writer) copyOn(o Object) (part, bool) {
 	body := o.body()
 	p := part{reserved: roundUp(int64(o.shape.body)+int64(len(body)), unit), written: int64(len(body))}
 	var ok bool
-	p.g, p.offset, ok = w.allocate(p.reserved)
+	p.open, p.offset, ok = w.allocate(p.reserved)
 	if !ok {
 		return part{}, false
 	}
-	p.Object = w.s.objectAt(p.g.number, p.offset, o.shape, uint32(len(body)))
+	p.Object = w.s.objectAt(p.open.number, p.offset, o.shape, uint32(len(body)))
 	r := p.r
 	r.hash, r.version, r.fetched, r.length = o.r.hash, o.r.version, o.r.fetched, o.r.length
 	r.state.Store(uint64(Whole))

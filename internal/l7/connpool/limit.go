@@ -111,9 +111,9 @@ func (l *Limit) NoteRequest(c Class, now time.Duration) {
 // AppliesTo reports whether the requests of a class need a permit.
 func (l *Limit) AppliesTo(c Class) bool { return l.limited.Load()>>c&1 != 0 }
 
-// IsOfUse reports whether a response should be passed to Observe. While the limit is off, Observe needs few of the fast
+// NeedsResponse reports whether a response should be passed to Observe. While the limit is off, Observe needs few of the fast
 // ones, so threads seldom have to write to shared memory.
-func (l *Limit) IsOfUse(c Class, latency, now time.Duration) bool {
+func (l *Limit) NeedsResponse(c Class, latency, now time.Duration) bool {
 	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
 }
 

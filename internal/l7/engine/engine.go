@@ -138,7 +138,7 @@ func (en *Engine) Commit(s *Snapshot) {
 	defer en.mu.Unlock()
 	unchanged := map[string]bool{}
 	for _, pool := range s.Pools {
-		unchanged[pool.Name] = en.Snapshot.has(pool)
+		unchanged[pool.Name] = en.Snapshot.containsPool(pool)
 		if en.Snapshot != nil && en.Snapshot.ByName[pool.Name] != nil { // a new pool needs no slow start: its backends all start together
 			en.slowStarts.addNew(en.Snapshot.ByName[pool.Name].Config, pool.Config, time.Now())
 		}

@@ -334,7 +334,7 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 		return
 	case x.maxBody > 0 && x.BytesIn > x.maxBody && !x.responseComplete:
 		e = errorBodyTooLarge()
-	case x.body.holds():
+	case x.body.isCollecting():
 		x.holdBody(p, end, trailers)
 		return
 	case x.chain.blockingIn && x.filtersRequestBody():

@@ -30,18 +30,18 @@ type heldBody struct {
 	size     int // len(data) at the time of Release
 }
 
-// holds reports whether b is still collecting, so that the next piece must be added to it.
-func (b *heldBody) holds() bool { return b != nil && !b.released }
+// isCollecting reports whether b is still collecting, so that the next piece must be added to it.
+func (b *heldBody) isCollecting() bool { return b != nil && !b.released }
 
 // Add stores a piece. end and trailers are as received from the client.
 func (b *heldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
 	b.data, b.end, b.trailers = l.Append(b.data, p), end, trailers
 }
 
-// has reports whether enough has arrived for a filter that reads n bytes. length is the declared body length, or -1 if
+// hasEnough reports whether enough has arrived for a filter that reads n bytes. length is the declared body length, or -1 if
 // it is unknown. An unknown length requires n+1 bytes or the end of the body, because the filter must be told whether
 // its n bytes are the whole body.
-func (b *heldBody) has(n, length int64) bool {
+func (b *heldBody) hasEnough(n, length int64) bool {
 	if b == nil {
 		return n <= 0
 	}
@@ -92,7 +92,7 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 	if x.maxBody > 0 && max(req.Length, x.BytesIn) > x.maxBody {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
-	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.has(x.readBody(f), req.Length) ||
+	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.hasEnough(x.readBody(f), req.Length) ||
 		// This filter checks nothing, so a client gains nothing by pretending to be gRPC.
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) {
 		return false
@@ -165,7 +165,7 @@ func (x *Exchange) replayLimit() int { return max(ReplayLimit, x.body.Released()
 
 // Body implements Session.Body.
 func (x *filterView) Body() ([]byte, bool) {
-	if !x.body.holds() {
+	if !x.body.isCollecting() {
 		return nil, x.RequestComplete && x.BytesIn == 0
 	}
 	return x.body.prefix((*Exchange)(x).readBody(&x.chain.Filters[x.currentFilter]))

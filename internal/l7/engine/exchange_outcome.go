@@ -49,7 +49,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	}
 	if x.Upstream != nil {
 		if r, ok := x.Upstream.(*RequestH2); ok && e != nil && x.requestHeadSent && !x.load.hasHead {
-			r.C.probe(x.requestSentAt)
+			r.Client.probe(x.requestSentAt)
 		}
 		x.Upstream.Abort()
 	}
@@ -117,7 +117,7 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	}
 	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Trial: a.isTrial}
 	switch {
-	case a.sentAt == 0, x.passesQueue():
+	case a.sentAt == 0, x.bypassesQueue():
 	case a.answeredAt > 0:
 		o.Latency = a.answeredAt - a.sentAt
 	default:
@@ -191,7 +191,7 @@ func (x *Exchange) noteRequestProgress() {
 
 // beginWait tells the balancer that an unbound attempt waits for its backend.
 func (x *Exchange) beginWait() {
-	if a := &x.load; !a.isWaiting && !x.isBound() && !x.passesQueue() {
+	if a := &x.load; !a.isWaiting && !x.isBound() && !x.bypassesQueue() {
 		a.ticket, a.isWaiting = x.Backend.Load.Stats.Begin(x.Thread.Loop.Now()), true
 	}
 }

@@ -39,7 +39,7 @@ func (x *Exchange) requestPhases(k int) {
 			continue
 		}
 		if f.Subrequest != nil {
-			if x.ask(i, k) {
+			if x.runSubrequestPhase(i, k) {
 				return
 			}
 			continue

@@ -18,9 +18,9 @@ var (
 	errUnneeded   = errors.New("no filter needs the response any more")
 )
 
-// ask runs the Subrequest phase of filter i. It returns true if the client's request now waits for the subrequest's
+// runSubrequestPhase runs the Subrequest phase of filter i. It returns true if the client's request now waits for the subrequest's
 // response, or has ended.
-func (x *Exchange) ask(i, k int) bool {
+func (x *Exchange) runSubrequestPhase(i, k int) bool {
 	f := &x.chain.Filters[i]
 	s, err := x.callSubrequest(f)
 	if err != nil {
@@ -34,7 +34,7 @@ func (x *Exchange) ask(i, k int) bool {
 		if err == nil {
 			res, err = x.callAnswer(f, res)
 		}
-		if x.afterRequestPhase(i, res, err) && (!s.More || !x.ask(i, k)) {
+		if x.afterRequestPhase(i, res, err) && (!s.More || !x.runSubrequestPhase(i, k)) {
 			x.requestPhases(k + 1)
 		}
 	})
@@ -68,19 +68,19 @@ func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, 
 // answer is the downstream of a subrequest. It collects the response.
 type answer struct {
 	Discard
-	y        *Exchange // the subrequest's exchange; nil once it has ended
-	loop     *loop.Loop
-	then     func(*l7.Response, error)
-	response *l7.Response
-	complete bool
-	err      *l7.Error
+	subrequest *Exchange // the subrequest's exchange; nil once it has ended
+	loop       *loop.Loop
+	then       func(*l7.Response, error)
+	response   *l7.Response
+	complete   bool
+	err        *l7.Error
 }
 
-func (a *answer) Started(y *Exchange) { a.y = y }
+func (a *answer) Started(y *Exchange) { a.subrequest = y }
 
 func (a *answer) SendHead(res *l7.Response, end bool) {
-	if a.y.generated {
-		a.err = a.y.Failure
+	if a.subrequest.generated {
+		a.err = a.subrequest.Failure
 		return
 	}
 	a.response = &l7.Response{Status: res.Status, Header: res.Header.Clone(), Length: -1}
@@ -106,13 +106,13 @@ func (a *answer) Abort(e *l7.Error) { a.err = e }
 
 // cancel ends the subrequest early: the client is gone, or the response is too long.
 func (a *answer) cancel() {
-	if a.y != nil {
-		a.y.ClientGone(errUnneeded)
+	if a.subrequest != nil {
+		a.subrequest.ClientGone(errUnneeded)
 	}
 }
 
 func (a *answer) Done() {
-	a.y = nil
+	a.subrequest = nil
 	var err error
 	switch {
 	case a.err != nil:

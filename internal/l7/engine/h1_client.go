@@ -28,9 +28,9 @@ type ClientH1 struct {
 	Endpoint  *Endpoint
 	Limits    *config.PoolLimits
 
-	x     *Exchange      // nil while idle
-	res   *responseState // nil while idle
-	State clientState
+	exchange *Exchange      // nil while idle
+	res      *responseState // nil while idle
+	State    clientState
 
 	afterHEAD    bool // the last request was HEAD: some backends send a body after that response
 	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
@@ -88,7 +88,7 @@ var errInterim = errors.New("too many interim responses")
 // DialH1 starts a connection for x.
 func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 	limits := &b.Pool.Config.Connections
-	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, x: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Session.Request)}
+	c := &ClientH1{Thread: t, Endpoint: b.Endpoint, Limits: limits, exchange: x, OpenedAt: t.Loop.Now(), scope: b.Endpoint.scopeOf(x.Session.Request)}
 	c.MaxAge, c.scope.serverName = withJitter(limits.MaxAge), strings.Clone(c.scope.serverName)
 	if b.Multiplexes() {
 		c.use = useOnce // this connection is for one upgrade; all other requests use HTTP/2
@@ -102,7 +102,7 @@ func (t *Thread) DialH1(x *Exchange, b *Backend) (*ClientH1, error) {
 func (c *ClientH1) dial() error {
 	e := c.Endpoint
 	to := e.Remote
-	to.Priority = c.x != nil && c.x.Downstream.ServedBefore()
+	to.Priority = c.exchange != nil && c.exchange.Downstream.ServedBefore()
 	if err := c.Conn.Dial(c.Thread.Loop, to, c); err != nil {
 		e.dialFailed(err, c.OpenedAt, c.OpenedAt)
 		return err
@@ -122,9 +122,9 @@ func withJitter(age time.Duration) time.Duration {
 
 // Connected implements loop.Dialer.
 func (c *ClientH1) Connected(err error) {
-	x := c.x
+	x := c.exchange
 	if err != nil {
-		c.x, c.State = nil, clientClosed
+		c.exchange, c.State = nil, clientClosed
 		c.Endpoint.dialFailed(err, c.OpenedAt, c.Thread.Loop.Now())
 		c.Endpoint.connectionClosed(c.Thread)
 		if x == nil {
@@ -163,7 +163,7 @@ func (c *ClientH1) finishConnect(x *Exchange) {
 
 // attach assigns an open connection to x.
 func (c *ClientH1) attach(x *Exchange) {
-	c.x = x
+	c.exchange = x
 	c.Conn.SetReadSize(0)
 	c.res = x.newResponseH1()
 	c.res.requestOffset = c.Conn.Written()
@@ -178,7 +178,7 @@ func (c *ClientH1) SendHead(req *l7.Request, end bool) {
 	}
 	res := c.res
 	res.method, res.upgradeRequested, res.requestSent = req.Method, req.Upgrade != "", end
-	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.x.CheckedRequest()}
+	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.exchange.CheckedRequest()}
 	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat send Keep-Alive only in response to this
 	switch {
 	case end:
@@ -236,7 +236,7 @@ func (c *ClientH1) Buffered() int { return c.Transport.Buffered() }
 // be read as the next response. A tunnel whose two directions have ended first writes what
 // it has buffered.
 func (c *ClientH1) Abort() {
-	ended := c.State == clientTunnel && c.x.RequestComplete && c.x.responseComplete
+	ended := c.State == clientTunnel && c.exchange.RequestComplete && c.exchange.responseComplete
 	c.detach()
 	if ended {
 		c.State = clientClosed
@@ -249,7 +249,7 @@ func (c *ClientH1) Abort() {
 
 // detach ends the association with the exchange.
 func (c *ClientH1) detach() {
-	c.x, c.res = nil, nil
+	c.exchange, c.res = nil, nil
 	c.endLongLived()
 }
 
@@ -274,12 +274,12 @@ func (c *ClientH1) Received(p []byte) {
 
 // afterInput runs after n bytes of input have been processed.
 func (c *ClientH1) afterInput(n int) {
-	if c.x == nil {
+	if c.exchange == nil {
 		return
 	}
 	c.noteLongLived()
 	if n >= LargeRead {
-		c.Transport.SetReadSize(c.x.Downstream.Room())
+		c.Transport.SetReadSize(c.exchange.Downstream.Room())
 	}
 }
 
@@ -308,7 +308,7 @@ func (c *ClientH1) receive(p []byte) {
 		case clientBody:
 			p = c.readBody(p)
 		case clientTunnel:
-			c.x.UpstreamBody(p, false)
+			c.exchange.UpstreamBody(p, false)
 			return
 		default: // bytes without a request
 			c.Close()
@@ -327,7 +327,7 @@ func (c *ClientH1) readHead(p []byte) []byte {
 	for len(p) > 0 {
 		before, size := len(res.head), min(len(p), FirstHeadCopy+len(res.head))
 		res.head = append(res.head, p[:size]...)
-		n, err := res.parser.Parse(res.head, res.method, &c.x.View.Limits)
+		n, err := res.parser.Parse(res.head, res.method, &c.exchange.View.Limits)
 		if err != nil {
 			c.fail(httpmsg.ResponseError(err))
 			return nil
@@ -353,7 +353,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 			c.fail(httpmsg.ResponseError(errInterim))
 			return nil
 		}
-		c.x.UpstreamInterim(r.Status, r.Fields)
+		c.exchange.UpstreamInterim(r.Status, r.Fields)
 		res.head, res.started = res.head[:0], len(rest) > 0
 		return rest
 	}
@@ -367,7 +367,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 	case 426:
 		res.response.Upgrade = r.Upgrade
 	}
-	res.body.ResetResponse(r.Framing, r.Length, &c.x.View.Limits)
+	res.body.ResetResponse(r.Framing, r.Length, &c.exchange.View.Limits)
 	if r.Framing == h1.Chunked && bytes.Equal(rest, LastChunk) { // an empty body: filters need to know that when they see the head
 		_, _, _ = res.body.Next(rest) // LastChunk is valid
 		rest = nil
@@ -383,7 +383,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 	if r.Framing != h1.Length {
 		res.response.Length = -1
 	}
-	c.x.UpstreamHead(&res.response, false)
+	c.exchange.UpstreamHead(&res.response, false)
 	return rest
 }
 
@@ -396,7 +396,7 @@ func (c *ClientH1) startTunnel(rest []byte) []byte {
 	}
 	res.response.Upgrade = res.parser.Upgrade
 	c.State = clientTunnel
-	c.x.UpstreamHead(&res.response, false)
+	c.exchange.UpstreamHead(&res.response, false)
 	return rest
 }
 
@@ -412,14 +412,14 @@ func (c *ClientH1) readBody(p []byte) []byte {
 	switch {
 	case !res.body.Done():
 		if len(data) > 0 {
-			c.x.UpstreamBody(data, false)
+			c.exchange.UpstreamBody(data, false)
 		}
 		return p
 	case len(res.body.Trailers()) > 0:
 		if len(data) > 0 {
-			c.x.UpstreamBody(data, false)
+			c.exchange.UpstreamBody(data, false)
 		}
-		if c.x != nil {
+		if c.exchange != nil {
 			c.finishResponse(len(p) > 0, func(x *Exchange) { x.UpstreamTrailers(res.body.Trailers()) })
 		}
 		return nil
@@ -432,7 +432,7 @@ func (c *ClientH1) readBody(p []byte) []byte {
 // next request can use it. If surplus is set, unexpected bytes followed the response, and the connection is closed
 // instead.
 func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
-	x, res := c.x, c.res
+	x, res := c.exchange, c.res
 	c.afterHEAD = res.method == "HEAD" && res.parser.Length != 0
 	c.noteKeepAlive(&res.parser)
 	c.detach()
@@ -493,7 +493,7 @@ func (c *ClientH1) surelyOpenFor() time.Duration {
 
 // fail ends the attempt with an error.
 func (c *ClientH1) fail(e *l7.Error) {
-	x := c.x
+	x := c.exchange
 	c.detach()
 	c.Close()
 	x.UpstreamFailed(e)
@@ -501,8 +501,8 @@ func (c *ClientH1) fail(e *l7.Error) {
 
 // Writable implements loop.User.
 func (c *ClientH1) Writable() {
-	if c.x != nil && c.State != clientConnecting {
-		c.x.upstreamWritable()
+	if c.exchange != nil && c.State != clientConnecting {
+		c.exchange.upstreamWritable()
 	}
 }
 
@@ -544,7 +544,7 @@ func (c *ClientH1) bodyEnded(err error) {
 
 func (c *ClientH1) tunnelEnded(err error) {
 	if err == io.EOF {
-		c.x.UpstreamBody(nil, true)
+		c.exchange.UpstreamBody(nil, true)
 		return
 	}
 	c.fail(&l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err})
@@ -598,7 +598,7 @@ func (c *ClientH1) startTLS() {
 		secure = secure.forHTTP1()
 	}
 	c.Transport = secure.start(c.Thread, &c.Conn, c, c.scope.serverName, func(err error) {
-		x := c.x
+		x := c.exchange
 		if err != nil {
 			c.detach()
 			c.Close()

@@ -25,8 +25,8 @@ func TestAnAbortWritesBufferedOutputOnlyForATunnelThatHasEnded(t *testing.T) {
 	} {
 		e := &Endpoint{IdleByThread: make([]idleConnections, 1)}
 		c := addIdleConn(t, p.Threads[0], e, &config.PoolLimits{Idle: 1}, time.Hour)
-		c.State, c.x = test.state, new(Exchange)
-		c.x.RequestComplete, c.x.responseComplete = test.request, test.response
+		c.State, c.exchange = test.state, new(Exchange)
+		c.exchange.RequestComplete, c.exchange.responseComplete = test.request, test.response
 		c.Transport.Write([]byte("rest"))
 		c.Abort()
 		if c.Conn.Closed() == test.writes {

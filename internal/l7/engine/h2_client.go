@@ -254,14 +254,14 @@ func (c *clientH2) startPending() {
 		p.request.reserve()
 	}
 	for _, p := range waiting[taken:] {
-		if p.waits() {
+		if p.isStillWaiting() {
 			p.request.reassign()
 		}
 	}
 	for _, p := range waiting[:taken] {
-		if r := p.request; p.waits() {
+		if r := p.request; p.isStillWaiting() {
 			r.awaitsConn = false
-			r.x.connected()
+			r.exchange.connected()
 		}
 	}
 	c.endpoint.wakeQueue(c.thread) // the backend may allow more streams than assumed
@@ -289,7 +289,7 @@ func (c *clientH2) failConnect(e *l7.Error) {
 	c.pending = nil
 	c.close()
 	for _, p := range waiting {
-		if p.waits() {
+		if p.isStillWaiting() {
 			p.request.detach().UpstreamFailed(e)
 		}
 	}

@@ -17,9 +17,9 @@ import (
 
 // RequestH2 is a request on a clientH2. It implements Upstream.
 type RequestH2 struct {
-	C            *clientH2
+	Client       *clientH2
 	serial       uint64     `recycle:"keep"` // counts the earlier attempts that used this struct
-	x            *Exchange  // nil after the exchange has ended
+	exchange     *Exchange  // nil after the exchange has ended
 	stream       *h2.Stream // nil before SendHead and after the stream has ended
 	awaitsConn   bool       // waits for the connection's SETTINGS
 	reserved     bool
@@ -37,64 +37,64 @@ type RequestH2 struct {
 // newRequest returns the upstream of an attempt.
 func (c *clientH2) newRequest(x *Exchange) *RequestH2 {
 	r := c.thread.H2.requests.Get()
-	r.C = c
-	r.x = x
+	r.Client = c
+	r.exchange = x
 	return r
 }
 
 // enqueue makes the request wait for the connection.
 func (r *RequestH2) enqueue() {
 	r.awaitsConn = true
-	r.C.pending = append(r.C.pending, pendingH2{r, r.serial})
+	r.Client.pending = append(r.Client.pending, pendingH2{r, r.serial})
 }
 
 // reassign moves a waiting request to another connection.
 func (r *RequestH2) reassign() {
-	to, err := r.C.thread.connectionH2(r.C.endpoint, r.C.limits, r.C.serverName)
+	to, err := r.Client.thread.connectionH2(r.Client.endpoint, r.Client.limits, r.Client.serverName)
 	switch {
 	case err != nil:
 		r.awaitsConn = false
 		r.failLater(err)
 	case to.settingsReceived:
-		r.C = to
+		r.Client = to
 		r.awaitsConn = false
 		r.reserve()
-		r.x.connected()
+		r.exchange.connected()
 	default:
-		r.C = to
+		r.Client = to
 		r.enqueue()
 	}
 }
 
 func (r *RequestH2) reserve() {
 	r.reserved = true
-	r.C.reserved++
+	r.Client.reserved++
 }
 
 func (r *RequestH2) unreserve() {
 	if r.reserved {
 		r.reserved = false
-		r.C.reserved--
+		r.Client.reserved--
 	}
 }
 
 // detach unlinks the request and its exchange from each other. It returns the exchange, or nil if there was none.
 func (r *RequestH2) detach() *Exchange {
-	x := r.x
+	x := r.exchange
 	if x != nil {
 		x.Upstream = nil
 	}
-	r.x, r.awaitsConn = nil, false
+	r.exchange, r.awaitsConn = nil, false
 	r.unreserve()
 	return x
 }
 
 // recycle returns the request to the free list if nothing refers to it.
 func (r *RequestH2) recycle() {
-	if r.x != nil || r.stream != nil || r.failure != nil {
+	if r.exchange != nil || r.stream != nil || r.failure != nil {
 		return
 	}
-	r.C.thread.H2.requests.Put(r)
+	r.Client.thread.H2.requests.Put(r)
 }
 
 func (r *RequestH2) Reset() { *r = RequestH2{serial: r.serial + 1} }
@@ -103,7 +103,7 @@ func (r *RequestH2) Reset() { *r = RequestH2{serial: r.serial + 1} }
 // different times.
 func (r *RequestH2) unlink() {
 	r.stream.Owner, r.stream = nil, nil
-	r.C.streamEnded()
+	r.Client.streamEnded()
 }
 
 // pendingH2 refers to a request that is waiting for a connection. It records the serial number because starting one
@@ -113,21 +113,21 @@ type pendingH2 struct {
 	serial  uint64
 }
 
-// waits reports whether the struct still holds the same request, and that request is still waiting.
-func (p pendingH2) waits() bool { return p.request.serial == p.serial && p.request.awaitsConn }
+// isStillWaiting reports whether the struct still holds the same request, and that request is still waiting.
+func (p pendingH2) isStillWaiting() bool { return p.request.serial == p.serial && p.request.awaitsConn }
 
 var errHeadOverPeerLimit = errors.New("the head is longer than the backend's SETTINGS_MAX_HEADER_LIST_SIZE")
 
 // SendHead implements Upstream, as do the methods below up to Abort.
 func (r *RequestH2) SendHead(req *l7.Request, end bool) {
-	c := r.C
+	c := r.Client
 	r.unreserve()
 	if n := httpmsg.HeaderListSize(req); n > c.conn.PeerHeaderList() {
 		r.failLater(&l7.Error{Status: 431, Source: l7.FromClient, Reason: lb.HeadTooLarge, Err: errHeadOverPeerLimit})
 		return
 	}
 	if !c.Solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
-		r.x.history.isolated = true
+		r.exchange.history.isolated = true
 		r.failLater(&l7.Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, Failure: l7.FailedRefused})
 		return
 	}
@@ -184,14 +184,14 @@ func (c *clientH2) scheme() string {
 // failLater reports a failure to the exchange after its current call has returned.
 func (r *RequestH2) failLater(e *l7.Error) {
 	r.failure = e
-	r.C.failures = append(r.C.failures, r)
-	r.C.scheduleFlush()
+	r.Client.failures = append(r.Client.failures, r)
+	r.Client.scheduleFlush()
 }
 
 func (r *RequestH2) SendBody(p []byte, end bool) {
 	if r.stream != nil {
-		r.C.thread.WriteH2(r.C.transport, r.C.conn, r.stream, p, end)
-		r.C.scheduleFlush()
+		r.Client.thread.WriteH2(r.Client.transport, r.Client.conn, r.stream, p, end)
+		r.Client.scheduleFlush()
 	}
 }
 
@@ -199,23 +199,23 @@ func (r *RequestH2) SendTrailers(h l7.Header) {
 	if r.stream == nil {
 		return
 	}
-	conn := r.C.conn
+	conn := r.Client.conn
 	conn.BeginHead(r.stream)
 	httpmsg.WriteFields(conn, h)
 	conn.EndHead(true)
-	r.C.scheduleFlush()
+	r.Client.scheduleFlush()
 }
 
 func (r *RequestH2) PauseBody() {
 	if r.stream != nil {
-		r.C.conn.Pause(r.stream)
+		r.Client.conn.Pause(r.stream)
 	}
 }
 
 func (r *RequestH2) ResumeBody() {
 	if r.stream != nil {
-		r.C.conn.Resume(r.stream)
-		r.C.scheduleFlush()
+		r.Client.conn.Resume(r.stream)
+		r.Client.scheduleFlush()
 	}
 }
 
@@ -227,7 +227,7 @@ func (r *RequestH2) Buffered() int {
 }
 
 func (r *RequestH2) Abort() {
-	c, x := r.C, r.detach()
+	c, x := r.Client, r.detach()
 	if !c.settingsReceived {
 		c.removePending(r)
 		return
@@ -253,9 +253,9 @@ func (c *clientH2) removePending(r *RequestH2) {
 // resetStream sends RST_STREAM if the stream is open.
 func (r *RequestH2) resetStream(code h2.ErrCode) {
 	if r.stream != nil {
-		r.C.conn.Reset(r.stream, code)
+		r.Client.conn.Reset(r.stream, code)
 		r.unlink()
-		r.C.scheduleFlush()
+		r.Client.scheduleFlush()
 	}
 }
 
@@ -305,7 +305,7 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 		}
 	case !r.headReceived:
 		e.Failure = l7.FailedNoResponse
-		e.Sent = r.C.readByPeer == 0 || r.C.readByPeer > r.requestOffset
+		e.Sent = r.Client.readByPeer == 0 || r.Client.readByPeer > r.requestOffset
 	}
 	return e
 }
@@ -319,24 +319,24 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 func (r *RequestH2) writeConnect(req *l7.Request) {
 	r.tunnel = httpmsg.TunnelRequested
 	r.webSocketKey = req.Header.Get("sec-websocket-key")
-	conn := r.C.conn
+	conn := r.Client.conn
 	conn.BeginHead(r.stream)
 	conn.Field(":method", "CONNECT")
 	conn.Field(":protocol", "websocket")
-	conn.Field(":scheme", r.C.scheme())
+	conn.Field(":scheme", r.Client.scheme())
 	conn.Field(":authority", req.Host)
 	conn.Field(":path", req.Target)
 	header := slices.Clone(req.Header)
 	header.Del("sec-websocket-key")
 	httpmsg.WriteFields(conn, header)
 	conn.EndHead(false)
-	r.C.scheduleFlush()
+	r.Client.scheduleFlush()
 }
 
 // openTunnel converts the backend's 2xx into a 101.
 func (r *RequestH2) openTunnel() {
 	r.tunnel = httpmsg.TunnelOpen
-	res := &r.x.responseH2
+	res := &r.exchange.responseH2
 	res.Status, res.Length, res.Upgrade = 101, -1, "websocket"
 	if r.webSocketKey != "" {
 		res.Header.Set("Sec-WebSocket-Accept", httpmsg.WebSocketAccept(r.webSocketKey))
@@ -349,14 +349,14 @@ func (r *RequestH2) openTunnel() {
 func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	r := s.Owner.(*RequestH2)
 	c.pings.refill()
-	if r.x == nil {
+	if r.exchange == nil {
 		return
 	}
 	if h.TooLarge {
 		r.rejectResponse(errors.New("response headers exceed the limit"))
 		return
 	}
-	res := &r.x.responseH2
+	res := &r.exchange.responseH2
 	header := res.Header[:0]
 	for _, f := range h.Fields {
 		if f.Name != "content-length" {
@@ -369,26 +369,26 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 			r.rejectResponse(errInterim)
 			return
 		}
-		r.x.UpstreamInterim(h.Status, header)
+		r.exchange.UpstreamInterim(h.Status, header)
 		res.Header = header
 		return
 	}
 	r.headReceived = true
 	if c.Solo {
-		c.endpoint.longestAccepted.Accepted(httpmsg.HeadWeight(&r.x.UpstreamRequest), c.thread.Loop.Now())
+		c.endpoint.longestAccepted.Accepted(httpmsg.HeadWeight(&r.exchange.UpstreamRequest), c.thread.Loop.Now())
 	}
 	*res = l7.Response{Status: h.Status, Version: l7.HTTP20, Header: header, Length: h.Length}
 	if r.tunnel == httpmsg.TunnelRequested && h.Status < 300 {
 		r.openTunnel()
 		serial := r.serial
-		r.x.UpstreamHead(res, false)
-		if end && r.serial == serial && r.x != nil {
-			r.x.UpstreamBody(nil, true)
+		r.exchange.UpstreamHead(res, false)
+		if end && r.serial == serial && r.exchange != nil {
+			r.exchange.UpstreamBody(nil, true)
 		}
 		return
 	}
 	if !end {
-		r.x.UpstreamHead(res, false)
+		r.exchange.UpstreamHead(res, false)
 		return
 	}
 	r.finishResponse(func(x *Exchange) { x.UpstreamHead(res, true) })
@@ -398,24 +398,24 @@ func (c *clientH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 func (c *clientH2) Data(s *h2.Stream, p []byte, end bool) {
 	r := s.Owner.(*RequestH2)
 	c.pings.refill()
-	if r.x != nil {
-		r.x.sizeResponseWindow(c, s)
+	if r.exchange != nil {
+		r.exchange.sizeResponseWindow(c, s)
 	}
 	switch {
-	case r.x == nil:
+	case r.exchange == nil:
 	case r.tunnel == httpmsg.TunnelOpen:
-		r.x.UpstreamBody(p, end) // end closes only this direction
+		r.exchange.UpstreamBody(p, end) // end closes only this direction
 	case end:
 		r.finishResponse(func(x *Exchange) { x.UpstreamBody(p, true) })
 	default:
-		r.x.UpstreamBody(p, false)
+		r.exchange.UpstreamBody(p, false)
 	}
 }
 
 // Trailers implements h2.Handler.
 func (c *clientH2) Trailers(s *h2.Stream, fields []h2.Field) {
 	r := s.Owner.(*RequestH2)
-	if r.x == nil {
+	if r.exchange == nil {
 		return
 	}
 	h := make(l7.Header, len(fields))
@@ -427,8 +427,8 @@ func (c *clientH2) Trailers(s *h2.Stream, fields []h2.Field) {
 
 // StreamWritable implements h2.Handler.
 func (c *clientH2) StreamWritable(s *h2.Stream) {
-	if r := s.Owner.(*RequestH2); r.x != nil {
-		r.x.upstreamWritable()
+	if r := s.Owner.(*RequestH2); r.exchange != nil {
+		r.exchange.upstreamWritable()
 	}
 }
 

@@ -18,12 +18,12 @@ func (x *Exchange) needsHTTP1() bool {
 	r, isH2 := x.Upstream.(*RequestH2)
 	protocol := x.Session.Request.Upgrade
 	switch {
-	case !isH2, protocol == "", x.history.lacksHTTP1, r.C.endpoint.Key.Protocol != config.HTTP2:
+	case !isH2, protocol == "", x.history.lacksHTTP1, r.Client.endpoint.Key.Protocol != config.HTTP2:
 		return false
 	case strings.HasPrefix(protocol, "TLS/"): // some clients offer this in every request (RFC 2817), and do not depend on it
 		return false
 	}
-	return !r.C.conn.ExtendedConnect() || !httpfield.EqualFold(protocol, "websocket")
+	return !r.Client.conn.ExtendedConnect() || !httpfield.EqualFold(protocol, "websocket")
 }
 
 // switchToHTTP1 connects to the same backend again. Nothing was sent yet, so this is not a retry.

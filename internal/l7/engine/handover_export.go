@@ -60,7 +60,7 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 		return handover.None, up
 	case *RequestH2:
 		if up.stream != nil {
-			return handover.None, up.C
+			return handover.None, up.Client
 		}
 	}
 	return handover.Busy, nil
@@ -242,7 +242,7 @@ func (c *ClientH1) Obstacle() (handover.Obstacle, handover.Formats, int) {
 	return o, needs, handover.SocketBytes(c.Transport) + c.res.body.StateBytes()
 }
 
-func (c *ClientH1) Exchanges(f func(*Exchange)) { f(c.x) }
+func (c *ClientH1) Exchanges(f func(*Exchange)) { f(c.exchange) }
 
 func (c *ClientH1) Retire() {}
 
@@ -265,7 +265,7 @@ func (c *ClientH1) Exported() {
 // Obstacle implements BackendConn, as do the four methods below.
 func (c *clientH2) Obstacle() (handover.Obstacle, handover.Formats, int) {
 	busy := c.closed || c.reserved > 0 || len(c.failures) > 0 || !c.conn.CanExport()
-	c.conn.Each(func(s *h2.Stream) { busy = busy || s.Owner.(*RequestH2).x == nil })
+	c.conn.Each(func(s *h2.Stream) { busy = busy || s.Owner.(*RequestH2).exchange == nil })
 	if busy {
 		return handover.Busy, 0, 0
 	}
@@ -275,7 +275,7 @@ func (c *clientH2) Obstacle() (handover.Obstacle, handover.Formats, int) {
 
 func (c *clientH2) Exchanges(f func(*Exchange)) {
 	c.conn.Each(func(s *h2.Stream) {
-		if x := s.Owner.(*RequestH2).x; x != nil {
+		if x := s.Owner.(*RequestH2).exchange; x != nil {
 			f(x)
 		}
 	})

@@ -49,7 +49,7 @@ func (en *Engine) overloads(backends []stats.BackendLoad) (all []stats.Overload)
 			o.Waiting += int(p.byRank[rank].Load())
 		}
 		if (o.Waiting > 0 || o.InBackends || atBackend[name]) && len(all) < stats.MaxOverloads {
-			o.Adaptive = p.current.Load().findsLimit()
+			o.Adaptive = p.current.Load().hasAdaptiveLimit()
 			o.Clients, o.Requests = p.demand.Heaviest(stats.MaxHeavyClients, now)
 			all = append(all, o)
 		}

@@ -57,9 +57,9 @@ func TestAnEntryOfAWaitingHTTP2RequestEndsWithTheRequest(t *testing.T) {
 	first := c.pending[0]
 	r.detach()
 	r.recycle()
-	r.C = c
+	r.Client = c
 	r.enqueue()
-	if first.waits() || !c.pending[1].waits() {
+	if first.isStillWaiting() || !c.pending[1].isStillWaiting() {
 		t.Error("the entry of a recycled request refers to its successor")
 	}
 }

@@ -64,9 +64,9 @@ const PeerListener = "(cache)"
 // ForNodes reports whether the listener serves other nodes of the cluster.
 func (l *Listener) ForNodes() bool { return l.Serve != nil }
 
-// has reports whether s contains this very pool, which is the case if the pool is unchanged between snapshots. s may be
+// containsPool reports whether s contains this very pool, which is the case if the pool is unchanged between snapshots. s may be
 // nil.
-func (s *Snapshot) has(p *Pool) bool {
+func (s *Snapshot) containsPool(p *Pool) bool {
 	return s != nil && p.Index < len(s.Pools) && s.Pools[p.Index] == p
 }
 

@@ -23,7 +23,7 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 	if c.State != clientBody && c.State != clientTunnel {
 		return nil, 0
 	}
-	x := c.x
+	x := c.exchange
 	client, ok := x.Downstream.(spliceDownstream)
 	if !ok || x.Finished || x.suspension.active || x.headDelayed || !x.responseHeadSent || x.responseComplete {
 		return nil, 0
@@ -39,7 +39,7 @@ func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 }
 
 func (c *ClientH1) Spliced(n int) {
-	x := c.x
+	x := c.exchange
 	x.bytesOut += int64(n)
 	x.Downstream.(spliceDownstream).ResponseSpliced(n)
 	if c.State == clientBody {
@@ -62,7 +62,7 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 		return nil, 0
 	case x.tunnel:
 		return c.Transport, math.MaxInt64
-	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.holds() || x.filtersRequestBody() || c.res.chunkedRequest:
+	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.isCollecting() || x.filtersRequestBody() || c.res.chunkedRequest:
 		return nil, 0
 	case x.maxBody > 0:
 		return c.Transport, x.maxBody - x.BytesIn

@@ -43,8 +43,8 @@ type admissionState struct {
 	hasFallback bool // see Internal.HasFallback
 }
 
-// findsLimit reports whether p uses an adaptive concurrency limit. Configuring an explicit limit turns that off.
-func (p *Pool) findsLimit() bool {
+// hasAdaptiveLimit reports whether p uses an adaptive concurrency limit. Configuring an explicit limit turns that off.
+func (p *Pool) hasAdaptiveLimit() bool {
 	c := &p.Config.Connections
 	return c.Adaptive && c.Requests == 0 && c.DefaultPerBackend && c.Wait > 0
 }
@@ -64,7 +64,7 @@ func (x *Exchange) admit(p *Pool) bool {
 		p.limit.NoteRequest(a.class, now)
 		x.rankAt(p) // count the demand, so that the status can list the heaviest clients
 	}
-	if !p.limit.AppliesTo(a.class) || a.pool == p.poolState || !p.findsLimit() {
+	if !p.limit.AppliesTo(a.class) || a.pool == p.poolState || !p.hasAdaptiveLimit() {
 		return true
 	}
 	if !p.hasWaitersBefore(x.rankAt(p)) && x.acquirePermit(p) {
@@ -78,9 +78,9 @@ func (x *Exchange) admit(p *Pool) bool {
 	return false
 }
 
-// passesQueue reports whether the request bypasses an overloaded pool's queue, because the limit does not apply to its
+// bypassesQueue reports whether the request bypasses an overloaded pool's queue, because the limit does not apply to its
 // class. The balancer ignores such a request: it overtakes the others, which would then be mistaken for long polls.
-func (x *Exchange) passesQueue() bool {
+func (x *Exchange) bypassesQueue() bool {
 	l := &x.Backend.Pool.limit
 	return l.IsOn() && !l.AppliesTo(x.admission.class)
 }
@@ -130,17 +130,17 @@ func (x *Exchange) noteServed() {
 		if p.limit.AppliesTo(x.admission.class) {
 			x.rankAt(p) // requests admitted before the limit applied show which clients caused the overload
 		}
-		if visitor := x.visitor(); visitor.IsValid() && !x.passesQueue() {
+		if visitor := x.visitor(); visitor.IsValid() && !x.bypassesQueue() {
 			t.Engine.Limits.NoteVisit(p.visitKey(visitor), t.Loop.Time().Unix())
 		}
 		latency := a.answeredAt - a.sentAt
-		if a.sentAt > 0 && p.limit.IsOfUse(x.admission.class, latency, a.answeredAt) {
+		if a.sentAt > 0 && p.limit.NeedsResponse(x.admission.class, latency, a.answeredAt) {
 			r := connpool.Response{Class: x.admission.class, Latency: latency, Load: int(a.ahead), Time: t.Loop.Time()}
 			if x.admission.pool == p.poolState {
 				r.Permit = x.admission.permit
 			}
 			var maxWait time.Duration
-			if p.findsLimit() {
+			if p.hasAdaptiveLimit() {
 				maxWait = p.Config.Connections.Wait
 			}
 			p.limit.Observe(r, a.answeredAt, maxWait)

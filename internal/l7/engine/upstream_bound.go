@@ -127,19 +127,19 @@ func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 
 // bind takes the connection out of the pool for good, before it carries credentials.
 func (c *ClientH1) bind() {
-	o := c.x.Owner
+	o := c.exchange.Owner
 	if o == nil {
 		c.use = useOnce
 		return
 	}
 	c.use, c.MaxAge = useBound, math.MaxInt64/2 // max_age could interrupt an authentication
-	if old := c.x.boundTo(c.x.Pool()); old != nil {
+	if old := c.exchange.boundTo(c.exchange.Pool()); old != nil {
 		old.Close()
 	}
-	if all := c.x.boundConnections(); len(all) == maxBound {
+	if all := c.exchange.boundConnections(); len(all) == maxBound {
 		all[0].conn.Close()
 	}
-	c.Thread.bound[o] = append(c.x.boundConnections(), boundConnection{c.x.Pool().Name, c})
+	c.Thread.bound[o] = append(c.exchange.boundConnections(), boundConnection{c.exchange.Pool().Name, c})
 	o.HasBound = true
 }
 

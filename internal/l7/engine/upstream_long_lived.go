@@ -22,7 +22,7 @@ func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
 // connection can open many of those, so each client may have only up to limits.per_client of them marked. The rest
 // count against per_backend like ordinary requests.
 func (c *ClientH1) noteLongLived() {
-	x := c.x
+	x := c.exchange
 	if c.longLived || c.State != clientTunnel && (c.State != clientBody || !x.isStream()) {
 		return
 	}

@@ -84,7 +84,7 @@ func (v *View) Candidates(p *Pool) int {
 // ReplacePick replaces the last entry in tried with b, after the pool's queue has given the client b instead of its
 // first pick.
 func (v *View) ReplacePick(tried *[]int, b *Backend) {
-	if !v.has(b.Pool) {
+	if !v.containsPool(b.Pool) {
 		return
 	}
 	if i := slices.Index(v.PoolViews[b.Pool.Index].Backends, b); i >= 0 {

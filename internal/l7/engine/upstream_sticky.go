@@ -182,7 +182,7 @@ func (x *Exchange) setSessionCookie(res *l7.Response) {
 	}
 	v := x.View
 	if b != nil && p != nil && b.Pool != p && b.Pool.poolState == p.poolState { // a reload replaced the pool while the request was waiting
-		if current := x.Thread.Engine.View.Load(); current.has(b.Pool) {
+		if current := x.Thread.Engine.View.Load(); current.containsPool(b.Pool) {
 			v, p = current, b.Pool
 		}
 	}

@@ -31,7 +31,7 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	for _, pool := range s.Pools {
 		p := viewSource{config: pool.Config, members: pool.Members, state: pool.poolState}
 		if o.Old != nil && o.Old.ByName[pool.Name] != nil {
-			p.old, p.kept = &o.Old.PoolViews[o.Old.ByName[pool.Name].Index], o.Old.has(pool)
+			p.old, p.kept = &o.Old.PoolViews[o.Old.ByName[pool.Name].Index], o.Old.containsPool(pool)
 		}
 		if _, changed := slices.BinarySearch(o.except, pool.Name); o.unchanged && !changed && p.kept && !p.old.starting {
 			v.PoolViews = append(v.PoolViews, *p.old)

@@ -62,7 +62,7 @@ func forwardAuth(n config.Node) (l7.Filter, error) {
 		strings.ContainsFunc(c.Path, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
 		return l7.Filter{}, n.Key("path").Errorf("%q is not a path; it must begin with /", c.Path)
 	}
-	g := gateway{settings: c, path: path, named: namedValues(path), asked: &l7.Local[question]{}}
+	g := gateway{settings: c, path: path, named: namedValues(path), asked: &l7.Local[authState]{}}
 	if err := cmp.Or(g.compileHeaders(n.Key("headers")), g.compileSignIn(n.Key("sign_in"))); err != nil {
 		return l7.Filter{}, err
 	}
@@ -143,7 +143,7 @@ type gateway struct {
 	signIn   signInPage
 	named    []*placeholder.Template // see namedValues
 	copied   []string                // lower case
-	asked    *l7.Local[question]
+	asked    *l7.Local[authState]
 	allowed  allowances[[32]byte]
 }
 
@@ -153,8 +153,8 @@ type signInPage struct {
 	host, target *placeholder.Template // nil without the setting
 }
 
-// question is the forward_auth state of one request.
-type question struct {
+// authState is the forward_auth state of one request.
+type authState struct {
 	key     [32]byte  // for the cache
 	header  l7.Header // the fields sent to the gateway
 	cookies []string  // Set-Cookie fields of a gateway that allowed the request
@@ -219,7 +219,7 @@ func (g *gateway) subrequest(s *l7.Session) (*stock.Subrequest, error) {
 }
 
 // nextReading returns the subrequest for the first interpretation of the path that the gateway has not allowed yet.
-func (g *gateway) nextReading(s *l7.Session, q *question) (*stock.Subrequest, error) {
+func (g *gateway) nextReading(s *l7.Session, q *authState) (*stock.Subrequest, error) {
 	r := *s.Request
 	uri := q.paths[q.allowed] + r.Target[len(r.Path()):]
 	s.Request.Target = uri // so that {path} and {url} expand to this interpretation

@@ -143,7 +143,7 @@ func (k *issuerKeys) await(s *l7.Session, arrival <-chan struct{}) error {
 // fetched stores the keys of a response. After a failure, the last ones stay.
 func (k *issuerKeys) fetched(res *l7.Response, err error) error {
 	var set *keySet
-	defer func() { k.land(set, err) }()
+	defer func() { k.finishFetch(set, err) }()
 	switch {
 	case err != nil:
 	case res.Status != 200:
@@ -156,8 +156,8 @@ func (k *issuerKeys) fetched(res *l7.Response, err error) error {
 	return err
 }
 
-// land ends a fetch. If the keys are unchanged, it keeps the old set with its cache of verified tokens.
-func (k *issuerKeys) land(set *keySet, err error) {
+// finishFetch ends a fetch. If the keys are unchanged, it keeps the old set with its cache of verified tokens.
+func (k *issuerKeys) finishFetch(set *keySet, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.failure = err

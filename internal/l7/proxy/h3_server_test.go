@@ -433,7 +433,7 @@ func TestRequestsOfAClosedHTTP3ConnectionAreLoggedAsAborted(t *testing.T) {
 	l.await(func() bool { return l.proxy.Stats().Requests == 1 })
 	l.setTimeouts(func(*server.TimeoutsH3) { // the control stream may be the first to report the end
 		l.proxy.server.Threads[0].Clients.Each(func(c server.ClientConn) {
-			(&server.ControlH3{C: c.(*server.ServerH3), Typed: true}).Ended(&quicgo.ApplicationError{Remote: true})
+			(&server.ControlH3{Conn: c.(*server.ServerH3), Typed: true}).Ended(&quicgo.ApplicationError{Remote: true})
 		})
 	})
 	r.conn.CloseWithError(quicgo.ApplicationErrorCode(h3.NoError), "")

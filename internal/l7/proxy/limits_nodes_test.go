@@ -192,7 +192,7 @@ func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
 	th.Loop.Post(func() {
 		n := s.labs[0].proxy.peers.Nodes().Nodes[1]
 		n.Call(th.Thread, clusterlimit.MethodCount, strings.Repeat("A", clusterlimit.MaxRateBatch*clusterlimit.RateSize*4/3), func(string, bool) {})
-		solo <- th.Active[len(th.Active)-1].Upstream.(*engine.RequestH2).C.Solo
+		solo <- th.Active[len(th.Active)-1].Upstream.(*engine.RequestH2).Client.Solo
 	})
 	if <-solo {
 		t.Error("the message has a connection of its own")

@@ -52,7 +52,7 @@ func TestAClosedHTTP2ConnectionKeepsNoRecycledStream(t *testing.T) {
 		for range 10_000 {
 			st.CountAsReset()
 		}
-		st.C.ForceClose()
+		st.Conn.ForceClose()
 	})
 	runOnLoop(l, func() {})
 }

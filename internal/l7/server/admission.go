@@ -186,15 +186,15 @@ type connectionUses struct{ total, listener, client quota.Use }
 type connectionLimits struct {
 	total, listener, client int
 
-	// ofNode is set for a connection from another node. It counts only against its listener, so that clients cannot
+	// fromNode is set for a connection from another node. It counts only against its listener, so that clients cannot
 	// lock out other nodes.
-	ofNode bool
+	fromNode bool
 }
 
 // acquire counts a new connection, or returns the limit that rejects it.
 func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits connectionLimits) (u connectionUses, reason lb.Reason) {
 	var ok bool
-	if !limits.ofNode {
+	if !limits.fromNode {
 		u.total, ok = c.table.Acquire(c.total, limits.total)
 		if !ok {
 			return u, lb.ConnectionLimit

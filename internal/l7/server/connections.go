@@ -110,13 +110,13 @@ func eachExchange(conn ClientConn, f func(*engine.Exchange)) {
 	switch c := conn.(type) {
 	case *ServerH1:
 		if c.Req != nil {
-			f(c.Req.x)
+			f(c.Req.exchange)
 		}
 	case *ServerH2:
-		c.conn.Each(func(s *h2.Stream) { f(s.Owner.(*StreamH2).x) })
+		c.conn.Each(func(s *h2.Stream) { f(s.Owner.(*StreamH2).exchange) })
 	case *ServerH3:
 		for _, st := range c.Streams {
-			f(st.x)
+			f(st.exchange)
 		}
 	}
 }

@@ -63,11 +63,11 @@ const pipelineLimit = 64 << 10
 
 // requestState is what a ServerH1 needs for one request.
 type requestState struct {
-	head    []byte // the raw head, into which the parser's strings point
-	parser  h1.Request
-	body    h1.Body
-	request l7.Request
-	x       *engine.Exchange // set from startExchange until Done
+	head     []byte // the raw head, into which the parser's strings point
+	parser   h1.Request
+	body     h1.Body
+	request  l7.Request
+	exchange *engine.Exchange // set from startExchange until Done
 
 	framing   h1.Framing // how the response body is delimited
 	bodyLeft  int64      // bytes still to be sent, if the response has a Content-Length
@@ -83,7 +83,7 @@ func (req *requestState) Reset() {
 	}
 	req.parser.Reset()
 	req.body.Clear()
-	req.head, req.request, req.x = req.head[:0], l7.Request{}, nil
+	req.head, req.request, req.exchange = req.head[:0], l7.Request{}, nil
 	req.framing, req.bodyLeft, req.noBody, req.headTimed = h1.None, 0, false, false
 }
 
@@ -181,7 +181,7 @@ func (s *ServerH1) step(p []byte) []byte {
 	case serverBody:
 		return s.readBody(p)
 	case serverTunnel:
-		s.Req.x.RequestBody(p, false)
+		s.Req.exchange.RequestBody(p, false)
 		return nil
 	}
 	s.dropInput(len(p))
@@ -289,10 +289,10 @@ func (s *ServerH1) startExchange() {
 	if req.body.Done() {
 		s.state = serverResponse
 	}
-	req.x = s.thread.NewExchange(s)
-	req.x.Authority, req.x.Parsed, req.x.Owner = req.parser.Authority(), req.head, &s.owner
-	req.x.Bind = &s.client.bind
-	req.x.Begin(s.buildRequest(), s.state == serverResponse)
+	req.exchange = s.thread.NewExchange(s)
+	req.exchange.Authority, req.exchange.Parsed, req.exchange.Owner = req.parser.Authority(), req.head, &s.owner
+	req.exchange.Bind = &s.client.bind
+	req.exchange.Begin(s.buildRequest(), s.state == serverResponse)
 }
 
 // reject responds to a malformed request. The connection closes after the response, because
@@ -301,19 +301,19 @@ func (s *ServerH1) reject(e *l7.Error) {
 	req := s.Req
 	s.closeAfterResponse, s.mustLinger = true, true
 	s.state = serverResponse
-	if req.x == nil {
-		req.x = s.thread.NewExchange(s)
+	if req.exchange == nil {
+		req.exchange = s.thread.NewExchange(s)
 		r := s.buildRequest()
 		s.thread.recordMalformed(r, req.head, e)
 		if s.RequestCount == 0 && isOtherProtocol(e) {
-			req.x.RejectSilently(r, e)
+			req.exchange.RejectSilently(r, e)
 			return
 		}
-		req.x.Reject(r, e)
+		req.exchange.Reject(r, e)
 		return
 	}
 	s.thread.recordMalformed(&req.request, req.head, e)
-	req.x.Reject(nil, e)
+	req.exchange.Reject(nil, e)
 }
 
 // readBody parses bytes of a request body and returns those that it did not consume.
@@ -328,12 +328,12 @@ func (s *ServerH1) readBody(p []byte) []byte {
 	if done {
 		s.state = serverResponse
 	}
-	switch x := req.x; {
+	switch x := req.exchange; {
 	case done && len(req.body.Trailers()) > 0:
 		if len(data) > 0 {
 			x.RequestBody(data, false)
 		}
-		if s.Req == req && req.x == x {
+		if s.Req == req && req.exchange == x {
 			x.RequestTrailers(req.parser.WithoutNominated(req.body.Trailers()))
 		}
 	case done || len(data) > 0:
@@ -402,8 +402,8 @@ func (s *ServerH1) startTunnel() {
 // Writable implements loop.User.
 func (s *ServerH1) Writable() {
 	switch {
-	case s.Req != nil && s.Req.x != nil:
-		s.Req.x.ClientWritable()
+	case s.Req != nil && s.Req.exchange != nil:
+		s.Req.exchange.ClientWritable()
 	case s.pipeline != nil:
 		s.thread.Loop.Later(s)
 	}

@@ -99,12 +99,12 @@ func (s *ServerH1) Ended(err error) {
 		s.handleFIN()
 		return
 	}
-	if s.Req == nil || s.Req.x == nil {
+	if s.Req == nil || s.Req.exchange == nil {
 		s.closeNow()
 		return
 	}
 	s.unwritable = true
-	s.Req.x.ClientGone(err)
+	s.Req.exchange.ClientGone(err)
 }
 
 // handleFIN handles the client's FIN once all requests that preceded it have been read. With "half_close: abort", it
@@ -117,14 +117,14 @@ func (s *ServerH1) handleFIN() {
 		return
 	}
 	switch {
-	case s.Req == nil || s.Req.x == nil: // no request, or an incomplete head
+	case s.Req == nil || s.Req.exchange == nil: // no request, or an incomplete head
 		s.finish()
 	case s.state == serverTunnel:
 		s.finReceived = false
-		s.Req.x.RequestBody(nil, true)
-	case s.state == serverBody || s.Req.x.QueueEntry.Queue != nil || !s.servesHalfClosed():
+		s.Req.exchange.RequestBody(nil, true)
+	case s.state == serverBody || s.Req.exchange.QueueEntry.Queue != nil || !s.servesHalfClosed():
 		s.truncated = true // responses to earlier requests are still sent
-		s.Req.x.ClientGone(io.EOF)
+		s.Req.exchange.ClientGone(io.EOF)
 	default:
 		s.Transport.Probe()
 	}
@@ -136,7 +136,7 @@ func (s *ServerH1) handleFIN() {
 // A generated response is always sent, because there is no backend work to cancel. A request waiting in a backend's
 // queue is always dropped by the caller, because most such clients have given up.
 func (s *ServerH1) servesHalfClosed() bool {
-	if s.Req != nil && s.Req.x != nil && s.Req.x.HasUnsentBody() {
+	if s.Req != nil && s.Req.exchange != nil && s.Req.exchange.HasUnsentBody() {
 		return true
 	}
 	l := s.thread.Engine.View.Load().Listeners[s.client.Listener]
@@ -147,7 +147,7 @@ func (s *ServerH1) servesHalfClosed() bool {
 // timer applies.
 func (s *ServerH1) Expired(*loop.Timer) {
 	switch {
-	case s.Req != nil && s.Req.x != nil:
+	case s.Req != nil && s.Req.exchange != nil:
 	case s.state == serverHead && !s.thread.Draining && s.thread.ExcusesSilence():
 		s.thread.Loop.Set(&s.timer, s.thread.headTimeout(s.client), s)
 	case s.state == serverHead && s.Req != nil && s.Req.headTimed:
@@ -165,9 +165,9 @@ func (s *ServerH1) Expired(*loop.Timer) {
 
 // ForceClose implements ClientConn: it ends the current exchange and the connection.
 func (s *ServerH1) ForceClose() {
-	if req := s.Req; req != nil && req.x != nil {
+	if req := s.Req; req != nil && req.exchange != nil {
 		s.unwritable = true
-		req.x.ForceClose()
+		req.exchange.ForceClose()
 		return
 	}
 	s.closeNow()

@@ -12,7 +12,7 @@ func (s *ServerH1) SpliceTarget() (loop.Transport, int64) {
 	if s.pipeline != nil || s.state != serverBody && s.state != serverTunnel {
 		return nil, 0
 	}
-	to, limit := s.Req.x.RequestTarget()
+	to, limit := s.Req.exchange.RequestTarget()
 	if s.state == serverBody {
 		limit = min(limit, s.Req.body.Skippable())
 	}
@@ -27,7 +27,7 @@ func (s *ServerH1) Spliced(n int) {
 			s.state = serverResponse
 		}
 	}
-	req.x.RequestSpliced(n, s.state == serverResponse)
+	req.exchange.RequestSpliced(n, s.state == serverResponse)
 }
 
 // ResponseTarget implements the engine's spliceDownstream, as does ResponseSpliced.

@@ -77,7 +77,7 @@ func (c *ServerH2) drainBusy(now time.Duration) {
 	maxDelay, delayed := c.thread.maxEndDelay(), c.EndsHeldUntil > 0
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
-		delayed = delayed || st.x != nil && now-st.x.StartedAt > maxDelay
+		delayed = delayed || st.exchange != nil && now-st.exchange.StartedAt > maxDelay
 	})
 	if delayed || c.conn.Streams() == 0 {
 		c.sendGoaway()

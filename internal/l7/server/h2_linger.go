@@ -18,14 +18,14 @@ const MaxLingeringStreams = 50
 // loses it if the reset arrives before the whole request is sent. So the reset follows only
 // after the client has been silent for a moment.
 func (st *StreamH2) linger() {
-	if st.C.lingeringStreams >= MaxLingeringStreams {
+	if st.Conn.lingeringStreams >= MaxLingeringStreams {
 		st.stopUpload()
 		return
 	}
-	st.lingerBudget = st.C.thread.newLingerBudget()
-	st.C.conn.Resume(st.stream)
-	st.C.lingeringStreams++
-	st.C.setTimer()
+	st.lingerBudget = st.Conn.thread.newLingerBudget()
+	st.Conn.conn.Resume(st.stream)
+	st.Conn.lingeringStreams++
+	st.Conn.setTimer()
 }
 
 // dropInput counts n discarded bytes.
@@ -33,8 +33,8 @@ func (st *StreamH2) dropInput(n int) {
 	if st.lingerBudget == nil {
 		return
 	}
-	st.stalledSince = st.C.thread.Loop.Now()
-	if st.lingerBudget.spend(st.C.thread, st.C.client, n) {
+	st.stalledSince = st.Conn.thread.Loop.Now()
+	if st.lingerBudget.spend(st.Conn.thread, st.Conn.client, n) {
 		st.stopUpload()
 	}
 }
@@ -42,15 +42,15 @@ func (st *StreamH2) dropInput(n int) {
 // endLinger resets the stream if the response was sent and the client has been silent.
 func (st *StreamH2) endLinger(now time.Duration) {
 	switch {
-	case st.C.transport.Buffered() > 0:
+	case st.Conn.transport.Buffered() > 0:
 		st.stalledSince = now
-	case now-st.stalledSince >= st.C.thread.H2.Timeouts.LingerSilence:
+	case now-st.stalledSince >= st.Conn.thread.H2.Timeouts.LingerSilence:
 		st.stopUpload()
 	}
 }
 
 func (st *StreamH2) stopUpload() {
-	c := st.C
+	c := st.Conn
 	st.resetStream(h2.NoError)
 	c.recycle(st)
 }

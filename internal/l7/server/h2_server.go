@@ -200,14 +200,14 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 	if end && st.request.Length < 0 && st.tunnel == httpmsg.NoTunnel {
 		st.request.Length = 0
 	}
-	st.x = c.thread.NewExchange(st)
+	st.exchange = c.thread.NewExchange(st)
 	if e != nil {
 		st.recordMalformed(c.thread, e)
-		st.x.Reject(&st.request, e)
+		st.exchange.Reject(&st.request, e)
 		return
 	}
 	if c.activeRequests > max(maxActiveRequests, c.conn.Streams()+maxActiveRequests/2) {
-		st.x.Reject(&st.request, &l7.Error{Status: 503, Reason: lb.Overload})
+		st.exchange.Reject(&st.request, &l7.Error{Status: 503, Reason: lb.Overload})
 		return
 	}
 	st.noteWindow()
@@ -215,8 +215,8 @@ func (c *ServerH2) Head(s *h2.Stream, h *h2.Head, end bool) {
 		st.refuseStalledClient()
 		return
 	}
-	st.x.Pacer, st.x.Authority, st.x.Bind = &c.pacer, st.authority, &c.client.bind
-	st.x.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
+	st.exchange.Pacer, st.exchange.Authority, st.exchange.Bind = &c.pacer, st.authority, &c.client.bind
+	st.exchange.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
 }
 
 // Data implements h2.Handler.
@@ -224,22 +224,22 @@ func (c *ServerH2) Data(s *h2.Stream, p []byte, end bool) {
 	st := s.Owner.(*StreamH2)
 	c.dataRead += uint32(len(p))
 	switch {
-	case st.x == nil:
+	case st.exchange == nil:
 		st.dropInput(len(p))
 	case st.tunnel == httpmsg.TunnelRequested:
 		st.resetStream(h2.ProtocolError) // the tunnel is not open yet
 		c.conn.CountReset()
-		st.x.ClientFailed(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
+		st.exchange.ClientFailed(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
 	default:
-		st.x.SizeRequestWindow(c.transport, c.conn, s)
-		st.x.RequestBody(p, end)
+		st.exchange.SizeRequestWindow(c.transport, c.conn, s)
+		st.exchange.RequestBody(p, end)
 	}
 }
 
 // Trailers implements h2.Handler.
 func (c *ServerH2) Trailers(s *h2.Stream, fields []h2.Field) {
 	st := s.Owner.(*StreamH2)
-	if st.x == nil {
+	if st.exchange == nil {
 		return
 	}
 	limits := &c.thread.Engine.View.Load().Limits
@@ -249,13 +249,13 @@ func (c *ServerH2) Trailers(s *h2.Stream, fields []h2.Field) {
 			h = append(h, l7.Field(f))
 		}
 	}
-	st.x.RequestTrailers(h)
+	st.exchange.RequestTrailers(h)
 }
 
 // StreamWritable implements h2.Handler.
 func (c *ServerH2) StreamWritable(s *h2.Stream) {
-	if st := s.Owner.(*StreamH2); st.x != nil {
-		st.x.ClientWritable()
+	if st := s.Owner.(*StreamH2); st.exchange != nil {
+		st.exchange.ClientWritable()
 	}
 	// A fast client can take more at once than a stream keeps queued. Less urgent streams would then fill the socket
 	// before the loop has read from this stream's backend again, so they wait for one loop iteration.
@@ -273,11 +273,11 @@ func (c *ServerH2) Closed(s *h2.Stream, err error) {
 	st := s.Owner.(*StreamH2)
 	st.unlink()
 	c.responseRead = c.responseRead || err == nil
-	if st.x == nil {
+	if st.exchange == nil {
 		c.recycle(st)
 		return
 	}
-	st.x.ClientFailed(streamError(err))
+	st.exchange.ClientFailed(streamError(err))
 }
 
 // Refused implements h2.Handler: the codec has reset the request, which is logged like any
@@ -290,13 +290,13 @@ func (c *ServerH2) Refused(_ uint32, h *h2.Head, err *h2.StreamError) {
 		e.Reason = lb.BadRequest
 	}
 	st.recordMalformed(c.thread, e)
-	st.x = c.thread.NewExchange(st)
-	st.x.RejectSilently(&st.request, e)
+	st.exchange = c.thread.NewExchange(st)
+	st.exchange.RejectSilently(&st.request, e)
 }
 
 func (c *ServerH2) newStream() *StreamH2 {
 	st := c.thread.streams.Get()
-	st.C = c
+	st.Conn = c
 	c.activeRequests++
 	return st
 }
@@ -434,11 +434,11 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 			cause = loop.ErrSlow
 		}
 		st.resetStream(h2.Cancel)
-		if st.x == nil {
+		if st.exchange == nil {
 			c.recycle(st)
 			return
 		}
-		st.x.ClientFailed(streamError(cause))
+		st.exchange.ClientFailed(streamError(cause))
 	})
 	c.reportStalled()
 }
@@ -450,11 +450,11 @@ func (c *ServerH2) ForceClose() {
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
 		st.resetStream(h2.Cancel)
-		if st.x == nil {
+		if st.exchange == nil {
 			c.recycle(st)
 			return
 		}
-		st.x.ForceClose()
+		st.exchange.ForceClose()
 	})
 	c.closeNow()
 }

@@ -15,9 +15,9 @@ import (
 
 // StreamH2 is one request of a ServerH2. It implements engine.Downstream.
 type StreamH2 struct {
-	C      *ServerH2
-	stream *h2.Stream       // nil after the stream has closed
-	x      *engine.Exchange // nil after the exchange has ended
+	Conn     *ServerH2
+	stream   *h2.Stream       // nil after the stream has closed
+	exchange *engine.Exchange // nil after the exchange has ended
 	streamRequest
 
 	progressMark int64 // stream.Sent() when the stream was last fast enough
@@ -41,7 +41,7 @@ func (st *StreamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
 
 // unlink undoes link when the codec's stream ends, because the two are recycled at different times.
 func (st *StreamH2) unlink() {
-	st.C.sentByEnded += st.stream.Sent() - st.lastSent
+	st.Conn.sentByEnded += st.stream.Sent() - st.lastSent
 	st.stream.Owner, st.stream = nil, nil
 	st.streamEnded()
 }
@@ -49,9 +49,9 @@ func (st *StreamH2) unlink() {
 // SendInterim implements engine.Downstream, as do the methods below up to Done.
 func (st *StreamH2) SendInterim(status int, h l7.Header) {
 	if st.stream != nil && status != 101 {
-		st.C.writeHead(st.stream, status, h)
-		st.C.conn.EndHead(false)
-		st.C.scheduleFlush()
+		st.Conn.writeHead(st.stream, status, h)
+		st.Conn.conn.EndHead(false)
+		st.Conn.scheduleFlush()
 	}
 }
 
@@ -59,17 +59,17 @@ func (st *StreamH2) SendHead(res *l7.Response, end bool) {
 	if st.stream == nil {
 		return
 	}
-	conn := st.C.conn
+	conn := st.Conn.conn
 	conn.SetPriority(st.stream, responsePriority(st.stream.Priority(), res))
 	if st.tunnel == httpmsg.TunnelRequested {
 		st.sendTunnelHead(res, end)
 		return
 	}
-	dated := st.C.writeHead(st.stream, res.Status, res.Header)
+	dated := st.Conn.writeHead(st.stream, res.Status, res.Header)
 	if !dated {
-		conn.Field("date", st.C.thread.DateText())
+		conn.Field("date", st.Conn.thread.DateText())
 	}
-	if text := st.C.thread.Server.alternatives.missing(st.C.client.Listener, res.Header); text != "" {
+	if text := st.Conn.thread.Server.alternatives.missing(st.Conn.client.Listener, res.Header); text != "" {
 		conn.Field("alt-svc", text)
 	}
 	if res.Length >= 0 && res.Status != 204 {
@@ -77,7 +77,7 @@ func (st *StreamH2) SendHead(res *l7.Response, end bool) {
 		conn.Field("content-length", string(strconv.AppendInt(digits[:0], res.Length, 10)))
 	}
 	conn.EndHead(end)
-	st.C.scheduleFlush()
+	st.Conn.scheduleFlush()
 }
 
 // writeHead begins the header section of a response and reports whether it has a Date
@@ -103,7 +103,7 @@ func statusText(n int) string {
 }
 
 func (st *StreamH2) SendBody(p []byte, end bool) {
-	c, s := st.C, st.stream
+	c, s := st.Conn, st.stream
 	if s == nil {
 		return
 	}
@@ -119,23 +119,23 @@ func (st *StreamH2) SendTrailers(h l7.Header) {
 	if st.stream == nil {
 		return
 	}
-	conn := st.C.conn
+	conn := st.Conn.conn
 	conn.BeginTrailers(st.stream)
 	httpmsg.WriteFields(conn, h)
 	conn.EndHead(true)
-	st.C.scheduleFlush()
+	st.Conn.scheduleFlush()
 }
 
 func (st *StreamH2) PauseBody() {
 	if st.stream != nil {
-		st.C.conn.Pause(st.stream)
+		st.Conn.conn.Pause(st.stream)
 	}
 }
 
 func (st *StreamH2) ResumeBody() {
 	if st.stream != nil {
-		st.C.conn.Resume(st.stream)
-		st.C.scheduleFlush()
+		st.Conn.conn.Resume(st.stream)
+		st.Conn.scheduleFlush()
 	}
 }
 
@@ -147,26 +147,26 @@ func (st *StreamH2) Buffered() int {
 		return 0
 	}
 	n := st.stream.Buffered()
-	if n > 0 && st.C.conn.StreamBlocked(st.stream) {
+	if n > 0 && st.Conn.conn.StreamBlocked(st.stream) {
 		n += engine.HighWater
 	}
 	return n
 }
 
-func (st *StreamH2) ServedBefore() bool { return st.C.responseRead }
+func (st *StreamH2) ServedBefore() bool { return st.Conn.responseRead }
 
 func (st *StreamH2) Room() int {
 	if st.stream == nil {
 		return 0
 	}
-	return st.C.conn.Room(st.stream, st.C.transport.Room())
+	return st.Conn.conn.Room(st.stream, st.Conn.transport.Room())
 }
 
 // CountAsReset counts a cancelled request against the limit on resets. It defers that to the end of the loop iteration,
 // because exceeding the limit ends all streams.
 func (st *StreamH2) CountAsReset() {
-	st.C.unreportedResets++
-	st.C.scheduleFlush()
+	st.Conn.unreportedResets++
+	st.Conn.scheduleFlush()
 }
 
 // Abort implements engine.Downstream.
@@ -180,21 +180,21 @@ func (st *StreamH2) RefuseStream() bool {
 
 func (st *StreamH2) resetStream(code h2.ErrCode) {
 	if st.stream != nil {
-		st.C.conn.Reset(st.stream, code)
+		st.Conn.conn.Reset(st.stream, code)
 		st.unlink()
-		st.C.scheduleFlush()
+		st.Conn.scheduleFlush()
 	}
 }
 
 // Done implements engine.Downstream. Queued bytes are still sent, and Closed is called after that.
 func (st *StreamH2) Done() {
-	st.x = nil
-	st.stalledSince = st.C.thread.Loop.Now()
+	st.exchange = nil
+	st.stalledSince = st.Conn.thread.Loop.Now()
 	if st.stream != nil && !(st.stream.Finished() && (st.tunnel != httpmsg.TunnelOpen || st.stream.Ended())) {
 		st.resetStream(h2.Cancel)
 	}
 	if st.stream == nil {
-		st.C.recycle(st)
+		st.Conn.recycle(st)
 		return
 	}
 	if !st.stream.Ended() {
@@ -248,9 +248,9 @@ func (st *StreamH2) sendTunnelHead(res *l7.Response, end bool) {
 	if st.tunnel == httpmsg.TunnelOpen {
 		st.stream.Tunnel()
 	}
-	if !st.C.writeHead(st.stream, status, res.Header) {
-		st.C.conn.Field("date", st.C.thread.DateText())
+	if !st.Conn.writeHead(st.stream, status, res.Header) {
+		st.Conn.conn.Field("date", st.Conn.thread.DateText())
 	}
-	st.C.conn.EndHead(end)
-	st.C.scheduleFlush()
+	st.Conn.conn.EndHead(end)
+	st.Conn.scheduleFlush()
 }

@@ -42,14 +42,14 @@ func (t *Thread) overStalledLimit(n int) bool {
 func (st *StreamH2) noteWindow() {
 	if st.stream.SmallWindow() {
 		st.noWindow = true
-		st.C.noWindowStreams++
-		st.C.reportStalled()
+		st.Conn.noWindowStreams++
+		st.Conn.reportStalled()
 	}
 }
 
 // streamEnded updates the connection after a stream has ended.
 func (st *StreamH2) streamEnded() {
-	c := st.C
+	c := st.Conn
 	if st.lingerBudget != nil {
 		st.lingerBudget = nil
 		c.lingeringStreams--
@@ -72,5 +72,5 @@ func (st *StreamH2) streamEnded() {
 // refuseStalledClient refuses a new request. The client may repeat it.
 func (st *StreamH2) refuseStalledClient() {
 	st.resetStream(h2.RefusedStream)
-	st.x.RejectSilently(&st.request, &l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
+	st.exchange.RejectSilently(&st.request, &l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
 }

@@ -85,7 +85,7 @@ func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 // Opened implements quic.ConnUser.
 func (c *ServerH3) Opened(s *quic.Stream) {
 	if s.Unidirectional() {
-		s.SetUser(&ControlH3{C: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
+		s.SetUser(&ControlH3{Conn: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
 		c.countResets(1) // a client needs only three; the server cancels any others
 		return
 	}
@@ -102,7 +102,7 @@ func (c *ServerH3) Opened(s *quic.Stream) {
 	}
 	c.nextID = max(c.nextID, s.ID()+4)
 	c.noteAddress()
-	st := &streamH3{c: c, stream: s, index: len(c.Streams), openedAt: now, checkedAt: now}
+	st := &streamH3{conn: c, stream: s, index: len(c.Streams), openedAt: now, checkedAt: now}
 	s.SetUser(st)
 	c.Streams = append(c.Streams, st)
 }
@@ -145,7 +145,7 @@ func (c *ServerH3) remove(st *streamH3) {
 	c.sentByEnded += st.stream.Sent() - st.lastSent
 	st.setStalled(false)
 	st.stream.Retain(0)
-	if st.x == nil {
+	if st.exchange == nil {
 		st.stream.Release()
 	}
 	if last == 0 && c.State < ClosedH3 {
@@ -310,8 +310,8 @@ func (c *ServerH3) sendGoaway(id uint64) {
 // ForceClose implements ClientConn: it ends all requests and the connection.
 func (c *ServerH3) ForceClose() {
 	c.endStreams(func(st *streamH3) {
-		if st.x != nil {
-			st.x.ForceClose()
+		if st.exchange != nil {
+			st.exchange.ForceClose()
 			return
 		}
 		st.fail(&l7.Error{Status: 503, Reason: lb.Draining})
@@ -389,7 +389,7 @@ func (c *ServerH3) clientInfo() *Client { return c.client }
 
 // ControlH3 is a unidirectional stream opened by a client.
 type ControlH3 struct {
-	C      *ServerH3
+	Conn   *ServerH3
 	stream *quic.Stream
 	kind   uint64
 	head   []byte // the bytes of the stream type received so far
@@ -414,20 +414,20 @@ func (s *ControlH3) Received(p []byte, end bool) {
 	switch s.kind {
 	case h3.ControlStream:
 		err = s.parser.Receive(p)
-		s.C.countEmpty(s.parser.Empty())
+		s.Conn.countEmpty(s.parser.Empty())
 	case h3.EncoderStream:
 		err = h3.CheckEncoderStream(p)
-		s.C.countEmpty(len(p))
+		s.Conn.countEmpty(len(p))
 	case h3.DecoderStream:
 		var n int
 		n, err = s.cancellations.Receive(p)
-		s.C.countEmpty(n)
+		s.Conn.countEmpty(n)
 	}
 	if err == nil && end && s.critical() {
 		err = &h3.Error{Code: h3.ClosedCriticalStream, Reason: "a control stream has ended"}
 	}
 	if err != nil {
-		s.C.fail(err)
+		s.Conn.fail(err)
 	}
 }
 
@@ -440,8 +440,8 @@ func (s *ControlH3) readType(p []byte) []byte {
 		return nil
 	}
 	s.kind, s.Typed, s.head = kind, true, nil
-	if kind == h3.PushStream || s.critical() && s.C.controls&(1<<kind) != 0 {
-		s.C.fail(&h3.Error{Code: h3.StreamCreationError, Reason: "unexpected type of a unidirectional stream"})
+	if kind == h3.PushStream || s.critical() && s.Conn.controls&(1<<kind) != 0 {
+		s.Conn.fail(&h3.Error{Code: h3.StreamCreationError, Reason: "unexpected type of a unidirectional stream"})
 		return nil
 	}
 	if !s.critical() { // an extension
@@ -449,7 +449,7 @@ func (s *ControlH3) readType(p []byte) []byte {
 		s.stream.Release()
 		return nil
 	}
-	s.C.controls |= 1 << kind
+	s.Conn.controls |= 1 << kind
 	return p[n-had:]
 }
 
@@ -466,7 +466,7 @@ func (s *ControlH3) Ended(err error) {
 	switch _, reset := err.(*quic.ResetError); {
 	case !reset: // the connection has ended, and Closed follows
 	case s.Typed && s.critical():
-		s.C.fail(&h3.Error{Code: h3.ClosedCriticalStream, Reason: "a control stream was reset"})
+		s.Conn.fail(&h3.Error{Code: h3.ClosedCriticalStream, Reason: "a control stream was reset"})
 	default:
 		s.stream.Release()
 	}

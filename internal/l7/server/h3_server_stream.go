@@ -19,10 +19,10 @@ import (
 
 // streamH3 is one request of a ServerH3. It implements engine.Downstream.
 type streamH3 struct {
-	c        *ServerH3
+	conn     *ServerH3
 	stream   *quic.Stream
 	index    int              // position in ServerH3.Streams
-	x        *engine.Exchange // nil before the head and after the exchange has ended
+	exchange *engine.Exchange // nil before the head and after the exchange has ended
 	parser   h3.Request
 	joiner   h3.DataJoiner
 	priority h2.Priority
@@ -55,11 +55,11 @@ func (st *streamH3) Received(p []byte, end bool) {
 		st.dropInput(len(p))
 		return
 	}
-	decoder := st.c.thread.headDecoder()
+	decoder := st.conn.thread.headDecoder()
 	defer decoder.Clear()
 	for !st.gone {
 		e, rest, err := st.parser.Next(decoder, p, end)
-		st.c.countEmpty(st.parser.Empty())
+		st.conn.countEmpty(st.parser.Empty())
 		switch {
 		case st.gone:
 		case err != nil:
@@ -69,10 +69,10 @@ func (st *streamH3) Received(p []byte, end bool) {
 			return
 		case e.Kind == h3.Head:
 			st.begin(e.Head, e.End)
-			st.c.countResets(decoder.Cost()) // decoding an oversized section is wasted work
+			st.conn.countResets(decoder.Cost()) // decoding an oversized section is wasted work
 		case st.Delayed:
 			st.startDelayed(e)
-		case st.x == nil: // the response is complete, and the client stops sending soon
+		case st.exchange == nil: // the response is complete, and the client stops sending soon
 		case e.Kind == h3.Data:
 			st.receiveBody(e.Data, e.End)
 		case e.Kind == h3.Trailers:
@@ -85,7 +85,7 @@ func (st *streamH3) Received(p []byte, end bool) {
 // retained returns how many bytes of the request the proxy has read and still keeps.
 func (st *streamH3) retained() int {
 	n := st.parser.Buffered()
-	if x := st.x; x != nil {
+	if x := st.exchange; x != nil {
 		n += x.HeldRequestBytes()
 	}
 	return n
@@ -96,14 +96,14 @@ func (st *streamH3) Early() bool { return st.stream.Early() }
 
 // begin starts the exchange for a complete head.
 func (st *streamH3) begin(h *h2.Head, end bool) {
-	t := st.c.thread
+	t := st.conn.thread
 	st.began = true
-	st.c.budget.Earn(controlPerRequestH3, MaxControlH3)
-	st.setPriority(st.c.earlyPriorities.Take(st.stream.ID(), h))
-	e := st.build(h, l7.HTTP30, st.c.client)
+	st.conn.budget.Earn(controlPerRequestH3, MaxControlH3)
+	st.setPriority(st.conn.earlyPriorities.Take(st.stream.ID(), h))
+	e := st.build(h, l7.HTTP30, st.conn.client)
 	if st.stream.Early() {
 		st.request.Header.Set("early-data", "1") // the backend may respond with 425 (RFC 8470, section 5.1)
-		t.Tally.Event("lbd_quic_early_requests_total", "listener", st.c.client.Listener, "", "")
+		t.Tally.Event("lbd_quic_early_requests_total", "listener", st.conn.client.Listener, "", "")
 	}
 	if end && st.tunnel == httpmsg.TunnelRequested && e == nil {
 		e = &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEndedTunnel}
@@ -111,12 +111,12 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 	switch {
 	case e != nil:
 		st.recordMalformed(t, e)
-		st.x = t.NewExchange(st)
-		st.x.Reject(&st.request, e)
-	case t.overStalledLimit(st.c.stalledStreams):
-		st.x = t.NewExchange(st)
+		st.exchange = t.NewExchange(st)
+		st.exchange.Reject(&st.request, e)
+	case t.overStalledLimit(st.conn.stalledStreams):
+		st.exchange = t.NewExchange(st)
 		st.reset(h3.RequestRejected)
-		st.x.RejectSilently(&st.request, &l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
+		st.exchange.RejectSilently(&st.request, &l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
 	case !end && st.mayEndSoon():
 		st.Delayed = true
 		t.Loop.Set(&st.timer, t.H3.Timeouts.LateEnd, st)
@@ -141,7 +141,7 @@ func (st *streamH3) startDelayed(e h3.Event) {
 	empty := e.Kind == h3.Data && e.End && len(e.Data) == 0
 	st.start(empty)
 	switch {
-	case empty || st.x == nil:
+	case empty || st.exchange == nil:
 	case e.Kind == h3.Data:
 		st.receiveBody(e.Data, e.End)
 	default:
@@ -158,7 +158,7 @@ func (st *streamH3) Expired(*loop.Timer) {
 
 // start starts the exchange for a well-formed request. If end is set, the request has no body.
 func (st *streamH3) start(end bool) {
-	t := st.c.thread
+	t := st.conn.thread
 	if st.Delayed {
 		st.Delayed = false
 		t.Loop.Stop(&st.timer)
@@ -166,53 +166,53 @@ func (st *streamH3) start(end bool) {
 	if end && st.request.Length < 0 && st.tunnel == httpmsg.NoTunnel {
 		st.request.Length = 0
 	}
-	st.x = t.NewExchange(st)
-	st.x.Pacer, st.x.Authority, st.x.Bind = &st.c.pacer, st.authority, &st.c.client.bind
-	st.x.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
+	st.exchange = t.NewExchange(st)
+	st.exchange.Pacer, st.exchange.Authority, st.exchange.Bind = &st.conn.pacer, st.authority, &st.conn.client.bind
+	st.exchange.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
 }
 
 // fail ends the exchange, which may not have begun, without a response.
 func (st *streamH3) fail(e *l7.Error) {
 	if st.Delayed {
 		st.Delayed = false
-		st.c.thread.Loop.Stop(&st.timer)
-		st.x = st.c.thread.NewExchange(st)
-		st.x.RejectSilently(&st.request, e)
+		st.conn.thread.Loop.Stop(&st.timer)
+		st.exchange = st.conn.thread.NewExchange(st)
+		st.exchange.RejectSilently(&st.request, e)
 		return
 	}
-	if st.x != nil {
-		st.x.ClientFailed(e)
+	if st.exchange != nil {
+		st.exchange.ClientFailed(e)
 	}
 }
 
 func (st *streamH3) receiveBody(p []byte, end bool) {
 	if st.tunnel == httpmsg.TunnelRequested {
 		st.reset(h3.MessageError) // the tunnel is not open yet
-		st.x.ClientFailed(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
-		st.c.countResets(1)
+		st.exchange.ClientFailed(&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errEarlyTunnel})
+		st.conn.countResets(1)
 		return
 	}
 	if len(p) > 0 {
-		st.c.budget.Earn(1, MaxControlH3)
+		st.conn.budget.Earn(1, MaxControlH3)
 	}
-	st.x.RequestBody(p, end)
+	st.exchange.RequestBody(p, end)
 }
 
 func (st *streamH3) receiveTrailers(fields []h2.Field) {
-	limits := &st.c.thread.Engine.View.Load().Limits
+	limits := &st.conn.thread.Engine.View.Load().Limits
 	h := make(l7.Header, 0, len(fields))
 	for _, f := range fields {
 		if h1.CheckTrailer(f.Name, limits) {
 			h = append(h, l7.Field(f))
 		}
 	}
-	st.x.RequestTrailers(h)
+	st.exchange.RequestTrailers(h)
 }
 
 // malformed ends a request that violates the protocol, and also the connection if its other streams are affected. h
 // holds as much of the head as was parsed. It is nil if the head was received earlier, or is unreadable.
 func (st *streamH3) malformed(h *h2.Head, err error) {
-	c := st.c
+	c := st.conn
 	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadFraming, Err: err}
 	if !st.began {
 		e.Reason = lb.BadRequest
@@ -226,8 +226,8 @@ func (st *streamH3) malformed(h *h2.Head, err error) {
 	errors.As(err, &violation)
 	st.reset(violation.Code)
 	if !st.began {
-		st.x = c.thread.NewExchange(st)
-		st.x.RejectSilently(&st.request, e)
+		st.exchange = c.thread.NewExchange(st)
+		st.exchange.RejectSilently(&st.request, e)
 	} else {
 		st.fail(e)
 	}
@@ -240,8 +240,8 @@ func (st *streamH3) malformed(h *h2.Head, err error) {
 
 // Writable implements quic.StreamUser.
 func (st *streamH3) Writable() {
-	if st.x != nil {
-		st.x.ClientWritable()
+	if st.exchange != nil {
+		st.exchange.ClientWritable()
 	}
 	st.scheduleFlush()
 }
@@ -258,8 +258,8 @@ func (st *streamH3) Ended(err error) {
 	st.reset(h3.RequestCancelled)
 	st.fail(abortH3(err))
 	_, reset := err.(*quic.ResetError) // any other error means that the connection has ended
-	if reset && st.c.budget.Cancel(st.c.thread.Loop.Now(), st.openedAt) {
-		st.c.close(h3.ExcessiveLoad, "too many cancelled requests")
+	if reset && st.conn.budget.Cancel(st.conn.thread.Loop.Now(), st.openedAt) {
+		st.conn.close(h3.ExcessiveLoad, "too many cancelled requests")
 	}
 }
 
@@ -267,7 +267,7 @@ func (st *streamH3) Ended(err error) {
 func (st *streamH3) scheduleFlush() {
 	if !st.flushScheduled && !st.gone {
 		st.flushScheduled = true
-		st.c.thread.Loop.Later(st)
+		st.conn.thread.Loop.Later(st)
 	}
 }
 
@@ -279,10 +279,10 @@ func (st *streamH3) RunLater() {
 		return
 	}
 	st.stream.Flush()
-	if st.x != nil || st.Delayed || st.lingerBudget != nil || !st.stream.Finished() {
+	if st.exchange != nil || st.Delayed || st.lingerBudget != nil || !st.stream.Finished() {
 		return
 	}
-	st.c.responseRead = true
+	st.conn.responseRead = true
 	if st.inputEnded || !st.linger() {
 		st.finish()
 	}
@@ -295,14 +295,14 @@ func (st *streamH3) finish() {
 		st.stream.StopReading(uint64(h3.NoError))
 	}
 	st.gone = true
-	st.c.remove(st)
+	st.conn.remove(st)
 }
 
 // linger begins to discard the rest of a request whose response is complete, and reports whether the
 // limits permit that. Chromium reads the response only after it has sent its whole request.
 func (st *streamH3) linger() bool {
 	lingering := 0
-	for _, other := range st.c.Streams {
+	for _, other := range st.conn.Streams {
 		if other.lingerBudget != nil {
 			lingering++
 		}
@@ -310,14 +310,14 @@ func (st *streamH3) linger() bool {
 	if st.tunnel != httpmsg.NoTunnel || lingering >= MaxLingeringStreams {
 		return false
 	}
-	st.lingerBudget, st.checkedAt = st.c.thread.newLingerBudget(), st.c.thread.Loop.Now()
+	st.lingerBudget, st.checkedAt = st.conn.thread.newLingerBudget(), st.conn.thread.Loop.Now()
 	return true
 }
 
 // dropInput counts n discarded bytes.
 func (st *streamH3) dropInput(n int) {
-	st.checkedAt = st.c.thread.Loop.Now()
-	if !st.gone && (st.inputEnded || st.lingerBudget.spend(st.c.thread, st.c.client, n)) {
+	st.checkedAt = st.conn.thread.Loop.Now()
+	if !st.gone && (st.inputEnded || st.lingerBudget.spend(st.conn.thread, st.conn.client, n)) {
 		st.finish()
 	}
 }
@@ -327,7 +327,7 @@ func (st *streamH3) reset(code h3.ErrCode) {
 	if !st.gone {
 		st.gone = true
 		st.stream.Reset(uint64(code))
-		st.c.remove(st)
+		st.conn.remove(st)
 	}
 }
 
@@ -340,7 +340,7 @@ func (st *streamH3) check(now time.Duration, share int64) {
 		st.progressMark -= share - sent
 		sent = share
 	}
-	t := st.c.thread
+	t := st.conn.thread
 	waited := now - st.checkedAt
 	if st.lingerBudget != nil {
 		if waited >= t.Server.Timeouts.Linger {
@@ -349,7 +349,7 @@ func (st *streamH3) check(now time.Duration, share int64) {
 		return
 	}
 	if !st.began {
-		if waited >= t.headTimeout(st.c.client) {
+		if waited >= t.headTimeout(st.conn.client) {
 			st.malformed(nil, &h3.Error{Code: h3.RequestIncomplete, Stream: true, Reason: "incomplete head after the timeout"})
 		}
 		return
@@ -387,8 +387,8 @@ func (st *streamH3) setStalled(stalled bool) {
 	if stalled {
 		change = 1
 	}
-	st.c.stalledStreams += change
-	st.c.thread.StalledStreams += change
+	st.conn.stalledStreams += change
+	st.conn.thread.StalledStreams += change
 }
 
 // SendInterim implements engine.Downstream, as do the methods below.
@@ -403,14 +403,14 @@ func (st *streamH3) SendHead(res *l7.Response, end bool) {
 	if st.gone {
 		return
 	}
-	encoder := st.c.thread.H3.encoder
+	encoder := st.conn.thread.H3.encoder
 	st.setPriority(responsePriority(st.priority, res))
 	status := res.Status
 	if st.tunnel == httpmsg.TunnelRequested {
 		status = st.openTunnel(res)
 	}
 	if !st.writeHead(status, res.Header) {
-		encoder.Field("date", st.c.thread.DateText())
+		encoder.Field("date", st.conn.thread.DateText())
 	}
 	if res.Length >= 0 && res.Status != 204 && st.tunnel == httpmsg.NoTunnel {
 		var digits [20]byte
@@ -421,7 +421,7 @@ func (st *streamH3) SendHead(res *l7.Response, end bool) {
 
 // writeHead begins the header section of a response and reports whether it has a Date field.
 func (st *streamH3) writeHead(status int, h l7.Header) (dated bool) {
-	encoder := st.c.thread.H3.encoder
+	encoder := st.conn.thread.H3.encoder
 	encoder.Begin()
 	encoder.Field(":status", statusText(status))
 	return httpmsg.WriteFields(encoder, h)
@@ -429,7 +429,7 @@ func (st *streamH3) writeHead(status int, h l7.Header) (dated bool) {
 
 // endHead sends the header or trailer section.
 func (st *streamH3) endHead(end bool) {
-	t := st.c.thread
+	t := st.conn.thread
 	t.Scratch = t.H3.encoder.AppendSection(t.Scratch[:0])
 	st.stream.Write(t.Scratch)
 	st.joiner = h3.DataJoiner{}
@@ -449,7 +449,7 @@ func (st *streamH3) SendBody(p []byte, end bool) {
 		return
 	}
 	if len(p) > 0 {
-		t := st.c.thread
+		t := st.conn.thread
 		t.Scratch = st.joiner.AppendHeader(t.Scratch[:0], st.stream.Unflushed(), len(p))
 		st.stream.Write(t.Scratch)
 		st.stream.Write(p)
@@ -461,8 +461,8 @@ func (st *streamH3) SendTrailers(h l7.Header) {
 	if st.gone {
 		return
 	}
-	st.c.thread.H3.encoder.Begin()
-	httpmsg.WriteFields(st.c.thread.H3.encoder, h)
+	st.conn.thread.H3.encoder.Begin()
+	httpmsg.WriteFields(st.conn.thread.H3.encoder, h)
 	st.endHead(true)
 }
 
@@ -479,13 +479,13 @@ func (st *streamH3) Room() int {
 	return st.stream.Room()
 }
 
-func (st *streamH3) ServedBefore() bool { return st.c.responseRead }
+func (st *streamH3) ServedBefore() bool { return st.conn.responseRead }
 
 // CountAsReset counts a cancelled request against the limit on resets. It defers that to the end of the loop iteration,
 // because exceeding the limit ends all streams.
 func (st *streamH3) CountAsReset() {
-	st.c.unreportedResets++
-	st.c.thread.Loop.Later(st.c)
+	st.conn.unreportedResets++
+	st.conn.thread.Loop.Later(st.conn)
 }
 
 func (st *streamH3) Abort(*l7.Error) { st.reset(h3.InternalError) }
@@ -498,7 +498,7 @@ func (st *streamH3) RefuseStream() bool {
 
 // Done implements engine.Downstream. Queued output is still sent.
 func (st *streamH3) Done() {
-	st.x = nil
+	st.exchange = nil
 	if st.gone {
 		st.stream.Release()
 		return

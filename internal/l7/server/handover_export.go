@@ -71,9 +71,9 @@ func (t *Thread) copyExchanges(g *group) *handover.Group {
 	bound := &binding{view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes)}
 	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
 	for _, l := range g.links {
-		x, place := l.x.Export()
+		x, place := l.exchange.Export()
 		x.Client, x.Connection = l.client, l.backend
-		if st, ok := l.x.Downstream.(*StreamH2); ok {
+		if st, ok := l.exchange.Downstream.(*StreamH2); ok {
 			x.Stream, x.Request.GeneratedKey = st.stream.ID(), st.generatedKey
 		}
 		out.Exchanges, bound.places, bound.backends = append(out.Exchanges, x), append(bound.places, place), append(bound.backends, place.Backend)
@@ -100,7 +100,7 @@ func (t *Thread) detach(g *group, out *handover.Group) {
 		conn.export(&out.Clients[i])
 	}
 	for i, l := range g.links {
-		l.x.Leave(out.Exchanges[i].Filters)
+		l.exchange.Leave(out.Exchanges[i].Filters)
 	}
 	for _, b := range g.backends {
 		b.Exported()
@@ -116,7 +116,7 @@ func (srv *Server) Transferred(g *handover.Group, confirmed bool) {
 		srv.progress.lost.Add(int64(len(g.Clients)))
 	}
 	srv.unbind(g)
-	srv.landed(g)
+	srv.endTransit(g)
 }
 
 // unbind stops counting a group that this process will not serve.
@@ -132,7 +132,7 @@ func (srv *Server) unbind(g *handover.Group) {
 func (s *ServerH1) export(c *handover.Client) {
 	h := &handover.ClientH1{Requests: s.RequestCount}
 	switch req := s.Req; {
-	case req != nil && req.x != nil:
+	case req != nil && req.exchange != nil:
 		h.Current = &handover.RequestH1{Body: req.body.Export(), IsLast: s.closeAfterResponse, NoBody: req.noBody}
 		if r := h.Current; !req.noBody {
 			r.Chunked, r.HasLength, r.UntilClose = req.framing == h1.Chunked, req.framing == h1.Length, req.framing == h1.UntilClose

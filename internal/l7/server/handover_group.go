@@ -40,14 +40,14 @@ type group struct {
 
 // link is an exchange, with the indices of its two connections.
 type link struct {
-	x               *engine.Exchange
+	exchange        *engine.Exchange
 	client, backend int
 }
 
 // culprit is an exchange that keeps a group from moving.
 type culprit struct {
-	x      *engine.Exchange
-	serial uint64
+	exchange *engine.Exchange
+	serial   uint64
 }
 
 // explore finds a client's group, and whether it can move now. It stops at the first obstacle, unless findsAll asks for
@@ -159,7 +159,7 @@ func clientOf(x *engine.Exchange) movable {
 		return d
 	case *StreamH2:
 		if d.stream != nil {
-			return d.C
+			return d.Conn
 		}
 	}
 	return nil
@@ -170,14 +170,14 @@ func (g *group) blame(x *engine.Exchange) { g.culprits = append(g.culprits, culp
 // isHeld reports whether the group has culprits, and also an exchange that could move if they were gone.
 func (g *group) isHeld() bool {
 	return len(g.culprits) > 0 && slices.ContainsFunc(g.links, func(l link) bool {
-		return !slices.Contains(g.culprits, culprit{l.x, l.x.Serial})
+		return !slices.Contains(g.culprits, culprit{l.exchange, l.exchange.Serial})
 	})
 }
 
 func (g *group) cutCulprits() {
 	for _, c := range g.culprits {
-		if c.x.Serial == c.serial { // ending one exchange can end others
-			c.x.Cut()
+		if c.exchange.Serial == c.serial { // ending one exchange can end others
+			c.exchange.Cut()
 		}
 	}
 }
@@ -197,7 +197,7 @@ func checkListener(v *engine.View, name string, security *tlsconn.Security, isHT
 }
 
 func (s *ServerH1) obstacle() (handover.Obstacle, handover.Formats, int) {
-	busy := s.Req != nil && s.Req.x != nil
+	busy := s.Req != nil && s.Req.exchange != nil
 	switch {
 	case s.consuming || s.unwritable || s.truncated || s.mustLinger || !busy && (s.state != serverHead || s.closeAfterResponse):
 		return handover.Busy, 0, 0
@@ -218,10 +218,10 @@ func (s *ServerH1) obstacle() (handover.Obstacle, handover.Formats, int) {
 }
 
 func (s *ServerH1) exchanges() []*engine.Exchange {
-	if s.Req == nil || s.Req.x == nil {
+	if s.Req == nil || s.Req.exchange == nil {
 		return nil
 	}
-	return []*engine.Exchange{s.Req.x}
+	return []*engine.Exchange{s.Req.exchange}
 }
 
 func (c *ServerH2) obstacle() (handover.Obstacle, handover.Formats, int) {
@@ -234,7 +234,7 @@ func (c *ServerH2) obstacle() (handover.Obstacle, handover.Formats, int) {
 
 func (c *ServerH2) exchanges() (all []*engine.Exchange) {
 	c.conn.Each(func(s *h2.Stream) {
-		if x := s.Owner.(*StreamH2).x; x != nil {
+		if x := s.Owner.(*StreamH2).exchange; x != nil {
 			all = append(all, x)
 		}
 	})

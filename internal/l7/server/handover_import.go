@@ -121,7 +121,7 @@ func (srv *Server) Reclaim(g *handover.Group, rejected bool) {
 	if rejected {
 		o = handover.Rejected
 	}
-	srv.landed(g)
+	srv.endTransit(g)
 	t := g.Binding.(*binding).thread // use the exporting thread; another may still be on an earlier configuration
 	t.Loop.Post(func() { t.adopt(g, o) })
 }
@@ -236,7 +236,7 @@ func (t *Thread) adoptH2(from *handover.Client, cl *Client) *ServerH2 {
 // resume restarts the connection once its exchanges have been imported.
 func (c *ServerH2) resume() {
 	c.conn.Each(func(s *h2.Stream) {
-		if st := s.Owner.(*StreamH2); st.x == nil {
+		if st := s.Owner.(*StreamH2); st.exchange == nil {
 			st.Done()
 		}
 	})
@@ -285,26 +285,26 @@ func (t *Thread) adoptExchanges(g *handover.Group, clients []movable, places []e
 func (s *ServerH1) adoptExchange(from *handover.Exchange, p *engine.Place) *engine.Exchange {
 	req := s.Req
 	req.request = s.client.requestOf(from)
-	req.x = s.thread.ImportExchange(s, &req.request, from, p)
-	req.x.Owner = &s.owner
+	req.exchange = s.thread.ImportExchange(s, &req.request, from, p)
+	req.exchange.Owner = &s.owner
 	if from.IsTunnel() {
 		s.state, s.closeAfterResponse = serverTunnel, true
 		if from.Response.Complete {
 			s.Transport.CloseWrite() // the sending process may not have sent the FIN yet
 		}
 	}
-	return req.x
+	return req.exchange
 }
 
 func (st *StreamH2) adoptExchange(from *handover.Exchange, p *engine.Place) *engine.Exchange {
-	st.request, st.generatedKey = st.C.client.requestOf(from), from.Request.GeneratedKey
+	st.request, st.generatedKey = st.Conn.client.requestOf(from), from.Request.GeneratedKey
 	switch {
 	case from.IsTunnel():
 		st.tunnel = httpmsg.TunnelOpen
 	case st.request.Upgrade != "":
 		st.tunnel = httpmsg.TunnelRequested
 	}
-	st.x = st.C.thread.ImportExchange(st, &st.request, from, p)
-	st.x.Pacer = &st.C.pacer
-	return st.x
+	st.exchange = st.Conn.thread.ImportExchange(st, &st.request, from, p)
+	st.exchange.Pacer = &st.Conn.pacer
+	return st.exchange
 }

@@ -183,7 +183,7 @@ func (srv *Server) isLastCall() bool {
 // is needed because a pass may never catch a busy connection between requests.
 func (t *Thread) offer(h *ServerH1) bool {
 	s := &t.scan
-	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.x != nil || h.client.obstacle().IsLasting() || !t.Server.hasRoomInTransit() {
+	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.exchange != nil || h.client.obstacle().IsLasting() || !t.Server.hasRoomInTransit() {
 		return false
 	}
 	return s.move(h, false).obstacle == handover.None
@@ -193,8 +193,8 @@ func (srv *Server) hasRoomInTransit() bool {
 	return srv.inTransit.Load() < maxInTransit && srv.bytesInTransit.Load() < maxBytesInTransit
 }
 
-// landed counts the end of a group's transit, and continues the scans that were waiting for room.
-func (srv *Server) landed(g *handover.Group) {
+// endTransit counts the end of a group's transit, and continues the scans that were waiting for room.
+func (srv *Server) endTransit(g *handover.Group) {
 	srv.inTransit.Add(-int64(len(g.Sockets())))
 	srv.bytesInTransit.Add(-g.Binding.(*binding).bytes)
 	if !srv.hasRoomInTransit() {

@@ -64,11 +64,11 @@ func isUnchanged(next, old *engine.Listener) bool {
 		canContinue(next.Config, old.Config) && next.Secure.AdmitsSame(old.Secure)
 }
 
-// of returns the change for a connection, and false if there is none. The successor is the listener that now has the
+// changeFor returns the change for a connection, and false if there is none. The successor is the listener that now has the
 // connection's address if that listener can continue it, and otherwise the old one. If one of a listener's additional
 // addresses is removed, its connections pass to the first address, because an upgrade hands over only connections whose
 // listener exists.
-func (d *listenerChanges) of(conn ClientConn) (change listenerChange, ok bool) {
+func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok bool) {
 	name := conn.clientInfo().Listener
 	old := d.before.Listeners[name]
 	if old == nil { // its listener was removed earlier, and may now be back
@@ -100,13 +100,13 @@ func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *
 	if old.Config.ProxyProtocol != nil { // the header has replaced the local address
 		return d.ownerOfSocket(old.Config)
 	}
-	if d.oldOwners.of(c.local) != old {
+	if d.oldOwners.ownerOf(c.local) != old {
 		if l := d.now.Listeners[c.Listener]; l != nil && c.moved { // it lost its address in an earlier change, and stays with its listener
 			return l
 		}
 		return d.ownerOfSocket(old.Config) // the socket's address differs from bind, as with port 0
 	}
-	owner := d.owners.of(c.local)
+	owner := d.owners.ownerOf(c.local)
 	// A listener without HTTP/3 takes over only the wildcard's TCP traffic.
 	if _, isH3 := conn.(*ServerH3); isH3 && owner != nil && !owner.Config.HTTP3 {
 		return d.ownerOfSocket(old.Config)
@@ -119,7 +119,7 @@ func (d *listenerChanges) ownerOfSocket(old *config.Listener) *engine.Listener {
 	if l := d.now.Listeners[old.Name]; l != nil && l.Config.Bind == old.Bind { // this also works for port 0
 		return l
 	}
-	return d.owners.of(old.Bind)
+	return d.owners.ownerOf(old.Bind)
 }
 
 // addressOwners maps bind addresses to their listeners. It omits listeners with port 0, because each of those gets a
@@ -136,9 +136,9 @@ func ownersIn(s *engine.Snapshot) addressOwners {
 	return owners
 }
 
-// of selects a listener as the kernel does: the one bound to exactly this address, or else a wildcard. It returns nil
+// ownerOf selects a listener as the kernel does: the one bound to exactly this address, or else a wildcard. It returns nil
 // if there is none.
-func (o addressOwners) of(a netip.AddrPort) *engine.Listener {
+func (o addressOwners) ownerOf(a netip.AddrPort) *engine.Listener {
 	l := o[a]
 	if l == nil && a.Addr().Is4() {
 		l = o[netip.AddrPortFrom(netip.IPv4Unspecified(), a.Port())]
@@ -158,7 +158,7 @@ func verifiesClients(l *config.Listener) bool { return l.TLS != nil && l.TLS.Cli
 // followListener applies a listener change to a connection, and appends the connection to affected if it needs readmit.
 func followListener(conn ClientConn, changes *listenerChanges, affected []candidate) []candidate {
 	c := conn.clientInfo()
-	change, ok := changes.of(conn)
+	change, ok := changes.changeFor(conn)
 	if !ok {
 		return affected
 	}

@@ -75,10 +75,10 @@ func (c *ServerH3) expirePriorities() {
 }
 
 func (st *streamH3) setPriority(p h2.Priority) {
-	if st.c.hasExpired {
+	if st.conn.hasExpired {
 		p = p.BesideExpired()
 	}
-	if !st.c.equalShares {
+	if !st.conn.equalShares {
 		st.priority = p
 		st.stream.SetPriority(p.Urgency(), p.Incremental())
 	}

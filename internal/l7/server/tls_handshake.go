@@ -131,8 +131,8 @@ func (s *HandshakeConn) clientInfo() *Client { return s.client }
 // A Blocking filter may call them off the loop, because the fields that they read do not change during an exchange.
 
 func (s *ServerH1) TLS() *tls.ConnectionState  { return stateOf(s.Transport) }
-func (st *StreamH2) TLS() *tls.ConnectionState { return stateOf(st.C.transport) }
-func (st *streamH3) TLS() *tls.ConnectionState { return new(st.c.Conn.TLS()) }
+func (st *StreamH2) TLS() *tls.ConnectionState { return stateOf(st.Conn.transport) }
+func (st *streamH3) TLS() *tls.ConnectionState { return new(st.conn.Conn.TLS()) }
 
 func stateOf(t loop.Transport) *tls.ConnectionState {
 	if c, ok := t.(*tlsconn.Conn); ok {
