@@ -10,7 +10,8 @@ import (
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	golden.Check(t,
 		golden.Stable("reasons.json", golden.Matches(`Reason += "(.+?)"`, "reason.go")),
-		golden.Stable("events.json", golden.Matches(`Kind: +"([a-z_-]+\.[a-z_.-]+)"`, "*/*.go", "*/*/*.go", "internal/announce/*/*.go", "daemon/internal/*/*.go")),
+		golden.Stable("events.json",
+			golden.Matches(`Kind: +"([a-z_-]+\.[a-z_.-]+)"`, "*/*.go", "*/*/*.go", "internal/announce/*/*.go", "daemon/internal/*/*.go")),
 		golden.Stable("config-codes.json", golden.Matches(`(Code\w+ += "LB\d+")`, "internal/config/codes.go")),
 		golden.Stable("health.json", []lb.Health{lb.Unknown, lb.Up, lb.Down, lb.Busy}),
 	)

@@ -64,10 +64,14 @@ func TestGoAndCAgreeOnTheMaps(t *testing.T) {
 		in   any
 	}{
 		{"address", Address{}}, {"node", Node{}}, {"peer", Peer{}}, {"served", Served{}},
-		{"vip", VIP{}}, {"vip_entry", VIPEntry{}}, {"vip_bucket", [VIPBucket]VIPEntry{}}, {"bind_key", BindKey{}}, {"bind", Bind{}}, {"clock", Clock{}},
-		{"service", Service{}}, {"backend", Backend{}}, {"traffic", Traffic{}}, {"source_key", SourceKey{}}, {"source", Source{}}, {"limits", Limits{}},
-		{"filter", Filter{}}, {"quic_settings", QUICSettings{}}, {"path_mtu", PathMTU{}}, {"view_mismatch", ViewMismatch{}}, {"allowance", Allowance{}},
-		{"flow", Flow{}}, {"host", Host{}}, {"order", Order{}}, {"query", Query{}}, {"agent", Agent{}}, {"flow_bucket", [FlowWays]FlowEntry{}},
+		{"vip", VIP{}}, {"vip_entry", VIPEntry{}}, {"vip_bucket", [VIPBucket]VIPEntry{}}, {"bind_key", BindKey{}},
+		{"bind", Bind{}}, {"clock", Clock{}},
+		{"service", Service{}}, {"backend", Backend{}}, {"traffic", Traffic{}}, {"source_key", SourceKey{}},
+		{"source", Source{}}, {"limits", Limits{}},
+		{"filter", Filter{}}, {"quic_settings", QUICSettings{}}, {"path_mtu", PathMTU{}},
+		{"view_mismatch", ViewMismatch{}}, {"allowance", Allowance{}},
+		{"flow", Flow{}}, {"host", Host{}}, {"order", Order{}}, {"query", Query{}}, {"agent", Agent{}},
+		{"flow_bucket", [FlowWays]FlowEntry{}},
 		{"handshakes", Handshakes{}}, {"link", Link{}}, {"neighbour", Neighbour{}}, {"neighbour_reply", NeighbourReply{}},
 	} {
 		var s *btf.Struct
@@ -79,7 +83,9 @@ func TestGoAndCAgreeOnTheMaps(t *testing.T) {
 	}
 	for name, entries := range map[string]uint32{
 		"rows": Rows, "peers": Peers, "path_mtus": Peers, "peer_index": Peers, "vips": VIPs, "vip_table": VIPBuckets,
-		"holders": 2 * PublishedFlows, "binds": Binds, "slots": Slots, "node": 1, "services": Services, "backends": Backends, "traffic": Backends, "flows": FlowBuckets, "rings": Services, "sources": Sources, "counters": uint32(len(Reasons)), "neighbour_replies": Neighbours,
+		"holders": 2 * PublishedFlows, "binds": Binds, "slots": Slots, "node": 1, "services": Services,
+		"backends": Backends, "traffic": Backends, "flows": FlowBuckets, "rings": Services, "sources": Sources,
+		"counters": uint32(len(Reasons)), "neighbour_replies": Neighbours,
 	} {
 		if got := spec.Maps[name].MaxEntries; got != entries {
 			t.Errorf("map %s has %d entries in C, %d in Go", name, got, entries)
@@ -143,7 +149,8 @@ func TestTheProgramsLoad(t *testing.T) {
 	var nat NATObjects
 	load(t, spec, &nat)
 	defer nat.Close()
-	all := []*ebpf.Program{nat.Translate, o.SteerPacket, o.SteerSocket, o.ProtectSocket, o.FindNeighbour, o.StartClock, o.AcceptPacket, o.WatchReply}
+	all := []*ebpf.Program{nat.Translate, o.SteerPacket, o.SteerSocket, o.ProtectSocket, o.FindNeighbour,
+		o.StartClock, o.AcceptPacket, o.WatchReply}
 	for _, p := range all {
 		i, err := p.Info()
 		if err != nil {
@@ -187,7 +194,8 @@ func TestGoAndCAgreeOnTheMapsOfNAT(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sameStructs(t, spec, map[string]any{"nat_tuple": NATTuple{}, "nat_entry": NATEntry{}, "nat_service": NATService{}, "nat_ports": NATPorts{}})
+	sameStructs(t, spec,
+		map[string]any{"nat_tuple": NATTuple{}, "nat_entry": NATEntry{}, "nat_service": NATService{}, "nat_ports": NATPorts{}})
 }
 
 func sameStructs(t *testing.T, spec *ebpf.CollectionSpec, structs map[string]any) {

@@ -59,7 +59,8 @@ func (c *Cluster) Call(ctx context.Context, peer, topic string, request []byte) 
 	sent := make(chan error, 1)
 	if to := c.peer(peer); to.alive() {
 		go func() {
-			sent <- c.gossip.deliver(outboundMessage{peer, to.gossip, callMessage{callHead{From: c.gossip.name, ID: id, Topic: topic}, request}.encode(kindCall)})
+			sent <- c.gossip.deliver(outboundMessage{peer, to.gossip,
+				callMessage{callHead{From: c.gossip.name, ID: id, Topic: topic}, request}.encode(kindCall)})
 		}()
 	}
 	late := time.After(callTimeout)
@@ -75,7 +76,8 @@ func (c *Cluster) Call(ctx context.Context, peer, topic string, request []byte) 
 				return nil, fmt.Errorf("call node %s: %w", peer, err)
 			}
 		case <-late:
-			return nil, fmt.Errorf("node %s sent no reply within %s; permit TCP between the nodes at the port of cluster.bind", peer, callTimeout)
+			return nil, fmt.Errorf("node %s sent no reply within %s; permit TCP between the nodes at the port of cluster.bind",
+				peer, callTimeout)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-time.After(aliveEvery):

@@ -28,7 +28,8 @@ func TestTheHolderOfANameEndsAContest(t *testing.T) {
 	a, b, c := n.start("a"), n.start("b"), n.start("c")
 	n.agree("a=4 b=4 c=4", "a", "b", "c")
 	c.mu.Lock()
-	claim := c.identity.seal(c.metadataContext("b", b.Address()), plainJSON(signedMetadata{Seq: c.identity.next(), Key: c.identity.public()}))
+	claim := c.identity.seal(c.metadataContext("b", b.Address()),
+		plainJSON(signedMetadata{Seq: c.identity.next(), Key: c.identity.public()}))
 	c.mu.Unlock()
 	if err := a.verifyMetadata("b", b.Address(), claim); err != errForged {
 		t.Fatalf("the claim of another key: %v", err)

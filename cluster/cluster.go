@@ -183,7 +183,8 @@ func (o Options) check() error {
 	case !bind.IsValid():
 		return errors.New("cluster.bind is not set")
 	case len(o.Keys) == 0 && !bind.IsLoopback():
-		return fmt.Errorf("cluster.bind %s is not a loopback address and there is no cluster.key_file: gossip needs a key outside the host (create one with lbctl cluster key new)", o.Bind)
+		return fmt.Errorf("cluster.bind %s is not a loopback address and there is no cluster.key_file: "+
+			"gossip needs a key outside the host (create one with lbctl cluster key new)", o.Bind)
 	}
 	return nil
 }
@@ -307,7 +308,8 @@ func (c *Cluster) adopt(l list) {
 		if had := v.seedAgreed; v.adopt([16]byte(l.Seed), l.SeedAgreed, l.Epochs) {
 			signal(c.changed)
 			if had {
-				c.event("cluster.seed", c.options.Name, "adopting the flow seed of another cluster partition, whose epoch is newer; connections may move to other nodes")
+				c.event("cluster.seed", c.options.Name,
+					"adopting the flow seed of another cluster partition, whose epoch is newer; connections may move to other nodes")
 			}
 		}
 	})

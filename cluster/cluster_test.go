@@ -64,7 +64,10 @@ type node struct {
 
 func newNetwork(t *testing.T) *network {
 	t.Parallel() // these tests mostly wait
-	n := &network{t: t, name: "test", dir: t.TempDir(), pace: calm, keys: []Key{{1, 2, 3}}, sides: map[netip.AddrPort]int{}, nodes: map[string]*node{}}
+	n := &network{
+		t: t, name: "test", dir: t.TempDir(), pace: calm, keys: []Key{{1, 2, 3}}, sides: map[netip.AddrPort]int{},
+		nodes: map[string]*node{},
+	}
 	t.Cleanup(func() {
 		for _, node := range n.nodes {
 			node.stop()
@@ -149,7 +152,8 @@ func (n *network) eventually(what string, holds func(c *Cluster) bool, names ...
 			case <-c.Changed():
 			case <-time.After(20 * time.Millisecond): // a change of counters sends no token
 			case <-deadline.C:
-				n.t.Fatalf("%s: %s does not hold on %s: epochs %s, members %+v, counters %+v", n.t.Name(), what, name, lines(c.Epochs()), c.Peers(), c.Counters())
+				n.t.Fatalf("%s: %s does not hold on %s: epochs %s, members %+v, counters %+v",
+					n.t.Name(), what, name, lines(c.Epochs()), c.Peers(), c.Counters())
 			}
 		}
 	}
@@ -396,7 +400,8 @@ func TestForeignMessagesAreOnlyCounted(t *testing.T) {
 	n := newNetwork(t)
 	a := n.start("a")
 	n.agree("a=4", "a")
-	for _, message := range []string{"", "x", "a", "a{", "q[]", "e{}", `e[{"counter":1,"origin":"z","members":[{"name":"b"},{"name":"a"}]}]`, `e[{"counter":18446744073709551615,"origin":"z"}]`} {
+	for _, message := range []string{"", "x", "a", "a{", "q[]",
+		"e{}", `e[{"counter":1,"origin":"z","members":[{"name":"b"},{"name":"a"}]}]`, `e[{"counter":18446744073709551615,"origin":"z"}]`} {
 		a.gossip.NotifyMsg([]byte(message))
 	}
 	n.agree("a=4", "a")
@@ -441,12 +446,14 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 		change func(*Options)
 		want   string
 	}{
-		{func(o *Options) { o.Bind = netip.MustParseAddrPort("192.0.2.1:7946") }, "192.0.2.1:7946 is not a loopback address and there is no cluster.key_file"},
+		{func(o *Options) { o.Bind = netip.MustParseAddrPort("192.0.2.1:7946") },
+			"192.0.2.1:7946 is not a loopback address and there is no cluster.key_file"},
 		{func(o *Options) { o.Bind = netip.MustParseAddrPort("0.0.0.0:0") }, "no cluster.key_file"},
 		{func(o *Options) { o.Name = "" }, "cluster name"},
 		{func(o *Options) { o.Self.Name = "" }, "node name"},
 		{func(o *Options) { o.Self.Address = netip.Addr{} }, "set node.address"},
-		{func(o *Options) { o.Bind = netip.MustParseAddrPort("192.0.2.1:7946"); o.Keys = []Key{{}} }, "open gossip of cluster c on 192.0.2.1:7946"},
+		{func(o *Options) { o.Bind = netip.MustParseAddrPort("192.0.2.1:7946"); o.Keys = []Key{{}} },
+			"open gossip of cluster c on 192.0.2.1:7946"},
 	} {
 		o := good
 		test.change(&o)

@@ -28,7 +28,8 @@ func TestAnEpochCannotRedirectTheFlowsOfAnotherMember(t *testing.T) {
 	forged := elsewhere()
 	a.gossip.NotifyMsg(encode(kindEpochs, []steering.Epoch{forged}))
 	a.gossip.NotifyMsg(encode(kindList, list{Seed: make([]byte, 16), Epochs: []steering.Epoch{forged}}))
-	if got := a.Counters().Forged - before; got != 2 || slices.ContainsFunc(a.Epochs(), func(e steering.Epoch) bool { return equalEpochs(e, forged) }) {
+	if got := a.Counters().Forged - before; got != 2 ||
+		slices.ContainsFunc(a.Epochs(), func(e steering.Epoch) bool { return equalEpochs(e, forged) }) {
 		t.Errorf("refused %d times, want 2; epochs %s", got, lines(a.Epochs()))
 	}
 	b.gossip.NotifyMsg(encode(kindEpochs, []steering.Epoch{elsewhere()})) // the affected node creates the corrected epoch

@@ -42,5 +42,6 @@ func (v *view) forget(digests []uint64) (dropped []steering.Epoch) {
 
 // wants reports whether to merge an epoch from a peer.
 func (v *view) wants(e steering.Epoch) bool {
-	return !v.unwanted[e.Digest()] || e.Compare(v.current()) > 0 || slices.ContainsFunc(v.epochs, func(o steering.Epoch) bool { return equalEpochs(o, e) })
+	return !v.unwanted[e.Digest()] || e.Compare(v.current()) > 0 ||
+		slices.ContainsFunc(v.epochs, func(o steering.Epoch) bool { return equalEpochs(o, e) })
 }

@@ -24,7 +24,8 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		}),
 		golden.Stable("derived-keys.json", map[string]any{
 			"name": c.Keys()[0].Name(), "seed": c.options.seed(), "tags": c.Tags(), "cache": c.CacheSecrets(),
-			"certificates": c.CertificateSecrets(), "files": c.FileSecrets(), "store": c.StoreSecrets(), "tickets": c.Keys()[0].TicketSecret(),
+			"certificates": c.CertificateSecrets(), "files": c.FileSecrets(), "store": c.StoreSecrets(),
+			"tickets": c.Keys()[0].TicketSecret(),
 		}),
 	)
 }

@@ -95,7 +95,8 @@ func TestADeadNodeIsSoonNoMember(t *testing.T) {
 			dead, live := all[i], slices.Delete(slices.Clone(all), i, i+1)
 			f.Divide(map[string]int{dead.Address().String(): 1})
 			began := time.Now()
-			for slices.ContainsFunc(live, func(c *Cluster) bool { return len(c.Epochs()[0].Members) == len(all) }) && time.Since(began) < time.Minute {
+			for slices.ContainsFunc(live, func(c *Cluster) bool { return len(c.Epochs()[0].Members) == len(all) }) &&
+				time.Since(began) < time.Minute {
 				time.Sleep(10 * time.Millisecond)
 			}
 			worst = max(worst, time.Since(began))

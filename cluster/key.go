@@ -41,7 +41,8 @@ func ParseKeys(file []byte) ([]Key, error) {
 		}
 		var k Key
 		if n, err := hex.Decode(k[:], line[:min(len(line), 2*len(k))]); err != nil || n != len(k) || len(line) != 2*len(k) {
-			return nil, fmt.Errorf("line %d: a key is 64 hexadecimal digits, this line has something else (create a key with lbctl cluster key new)", number)
+			return nil, fmt.Errorf("line %d: a key is 64 hexadecimal digits, "+
+				"this line has something else (create a key with lbctl cluster key new)", number)
 		}
 		if len(keys) == 2 {
 			return nil, fmt.Errorf("line %d: the file has a third key, but it may hold at most two", number)

@@ -65,11 +65,14 @@ func (all *hosts) round() {
 		heartbeats := map[netip.Addr]steering.Heartbeat{}
 		for other, o := range all.byName {
 			replies := o.serves && all.linked(name, other)
-			heartbeats[self(other).Address] = steering.Heartbeat{Silent: !replies, Serving: replies && !o.lags, Supervised: replies && o.supervised, View: o.removed()}
+			heartbeats[self(other).Address] = steering.Heartbeat{
+				Silent: !replies, Serving: replies && !o.lags, Supervised: replies && o.supervised, View: o.removed(),
+			}
 		}
 		for _, l := range h.judge(heartbeats) {
 			var d doubt
-			if to := all.byName[l.to]; to.supervised && !to.filtered && !h.filtered && all.linked(name, l.to) && json.Unmarshal(l.body[1:], &d) == nil {
+			if to := all.byName[l.to]; to.supervised && !to.filtered && !h.filtered && all.linked(name, l.to) &&
+				json.Unmarshal(l.body[1:], &d) == nil {
 				h.acceptObjection(to.objectTo(d))
 			}
 		}
@@ -115,7 +118,8 @@ func TestANodeIsDeadOnlyIfNeitherItsWorkersNorItsSupervisorRun(t *testing.T) {
 					}
 					lives, state := h.serves || h.supervised, judge.peer(name).state
 					if lives != state.Serves() && (lives || round >= deadAfter) {
-						t.Fatalf("in round %d, %s finds %s %s; it serves: %t, its supervisor runs: %t", round, judge.gossip.name, name, state, h.serves, h.supervised)
+						t.Fatalf("in round %d, %s finds %s %s; it serves: %t, its supervisor runs: %t",
+							round, judge.gossip.name, name, state, h.serves, h.supervised)
 					}
 				})
 			}
@@ -196,7 +200,8 @@ func TestFilteredNodesLeaveTheServiceOnlyIfAMajorityRemains(t *testing.T) {
 			all.eachOpinion(func(judge, h *host, name string) {
 				leaves, state := strings.Contains(phase[1], name), judge.peer(name).state
 				if h.Excluded() != leaves || state.Serves() == (leaves && !judge.Excluded()) {
-					t.Errorf("%q of %d are filtered: %s finds %s %s, which is excluded: %t", phase[0], c.nodes, judge.gossip.name, name, state, h.Excluded())
+					t.Errorf("%q of %d are filtered: %s finds %s %s, which is excluded: %t",
+						phase[0], c.nodes, judge.gossip.name, name, state, h.Excluded())
 				}
 			})
 		}

@@ -65,7 +65,8 @@ func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 	o := c.options
 	g := &gossiper{
 		cluster: c, name: o.Self.Name, opened: time.Now(), started: make(chan struct{}),
-		dirty: make(chan struct{}, 1), send: make(chan outboundMessage, sendQueue), sendTimeout: max(10*t.gossip, time.Second), compareEvery: 10 * t.gossip,
+		dirty: make(chan struct{}, 1), send: make(chan outboundMessage, sendQueue),
+		sendTimeout: max(10*t.gossip, time.Second), compareEvery: 10 * t.gossip,
 	}
 	g.nodes.Store(1)
 	g.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: 4, NumNodes: func() int { return int(g.nodes.Load()) }}

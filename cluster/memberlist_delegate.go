@@ -19,7 +19,8 @@ func (g *gossiper) NodeMeta(limit int) []byte {
 	c := g.cluster
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	meta := c.identity.seal(c.metadataContext(g.name, g.address), plainJSON(signedMetadata{c.sentMetadata, protocolVersion, c.identity.next(), c.identity.public()}))
+	meta := c.identity.seal(c.metadataContext(g.name, g.address),
+		plainJSON(signedMetadata{c.sentMetadata, protocolVersion, c.identity.next(), c.identity.public()}))
 	if len(meta) > limit {
 		panic(fmt.Sprintf("metadata of %d bytes", len(meta))) // its size has a bound far below the limit
 	}

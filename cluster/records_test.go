@@ -55,7 +55,8 @@ func TestMembersCannotForgeRecordsOfOthers(t *testing.T) {
 		{meta, c},
 		{bytes.Replace(meta, []byte(`"w":4`), []byte(`"w":0`), 1), b},
 		{[]byte(`{"b":[98,0,0,0,0,0,0,0],"a":"10.0.0.98","w":0}`), b},
-		{c.identity.seal(c.metadataContext("b", b.Address()), plainJSON(signedMetadata{metadata{Weight: 0}, protocolVersion, 1 << 50, c.identity.public()})), b},
+		{c.identity.seal(c.metadataContext("b", b.Address()),
+			plainJSON(signedMetadata{metadata{Weight: 0}, protocolVersion, 1 << 50, c.identity.public()})), b},
 	} {
 		if err := a.verifyMetadata("b", lie.at.Address(), lie.meta); err != errForged {
 			t.Errorf("%s: got %v, want %v", lie.meta, err, errForged)
@@ -242,13 +243,15 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 	word := id.seal(a.context("record"), []byte(`{"m":"new","p":"mood","n":5,"b":"Z29vZA==","zeal":{"more":[1,2]}}`))
 	seed := a.Seed()
 	f := &foreign{oldest: oldestVersion, state: encode(kindList, map[string]any{
-		"seed": seed[:], "seed_agreed": true, "epochs": []any{}, "from": "new", "records": []recordID{{Member: "new", Name: "mood", Seq: 5}}, "more": map[string]int{"x": 1},
+		"seed": seed[:], "seed_agreed": true, "epochs": []any{}, "from": "new",
+		"records": []recordID{{Member: "new", Name: "mood", Seq: 5}}, "more": map[string]int{"x": 1},
 	})}
 	f.meta = func() []byte { return []byte(`{}`) } // until its address is known
 	list := n.foreign("new", f)
 	at := list.LocalNode().FullAddress().Addr
 	f.meta = func() []byte {
-		about := fmt.Sprintf(`{"b":[110,0,0,0,0,0,0,0],"a":"10.0.0.110","w":4,"r":true,"p":4,"n":7,"k":%s,"future":[true]}`, plainJSON(id.public()))
+		about := fmt.Sprintf(`{"b":[110,0,0,0,0,0,0,0],"a":"10.0.0.110","w":4,"r":true,"p":4,"n":7,"k":%s,"future":[true]}`,
+			plainJSON(id.public()))
 		return id.seal(a.context("metadata of new at "+at), []byte(about))
 	}
 	if err := list.UpdateNode(time.Second); err != nil {
@@ -260,7 +263,8 @@ func TestANodeOfANewerVersionInteroperates(t *testing.T) {
 	n.eventually("new is alive", func(c *Cluster) bool { return peerState(c, "new") == api.PeerAlive }, "a", "b")
 	// Not from list.Members, whose nodes change with each alive message.
 	to := &memberlist.Node{Name: "a", Addr: a.Address().Addr().AsSlice(), Port: a.Address().Port()}
-	for _, message := range [][]byte{append([]byte{kindRecords}, word...), []byte("Zwhatever"), []byte(`n{"m":"new","p":"x","n":9,"h":"new","extra":1}`)} {
+	for _, message := range [][]byte{append([]byte{kindRecords}, word...), []byte("Zwhatever"),
+		[]byte(`n{"m":"new","p":"x","n":9,"h":"new","extra":1}`)} {
 		if err := list.SendReliable(to, message); err != nil {
 			t.Fatal(err)
 		}
@@ -294,7 +298,8 @@ func TestKeysRotateWhileTheClusterRuns(t *testing.T) {
 		}
 		n.eventually("all nodes have both keys", func(c *Cluster) bool {
 			rings := c.KeyRings()
-			return len(rings) == 3 && !slices.ContainsFunc(rings, func(r KeyRing) bool { return len(r.Names) != len(keys) || r.Names[0] != keys[0].Name() })
+			return len(rings) == 3 &&
+				!slices.ContainsFunc(rings, func(r KeyRing) bool { return len(r.Names) != len(keys) || r.Names[0] != keys[0].Name() })
 		}, names...)
 	}
 	for _, name := range names {

@@ -64,7 +64,9 @@ func (c *Cluster) load() (records []string) {
 			e.reported = api.PeerDead
 		}
 		if p.Member.Name != v.self.Name {
-			v.updatePeer(peer{Member: p.Member, gossip: p.Gossip, ready: p.Ready, state: e.verdict(), since: c.opened, evidence: e, recalled: true})
+			v.updatePeer(peer{
+				Member: p.Member, gossip: p.Gossip, ready: p.Ready, state: e.verdict(), since: c.opened, evidence: e, recalled: true,
+			})
 		}
 	}
 	return s.Signed

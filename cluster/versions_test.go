@@ -63,15 +63,22 @@ func currentMessages(version int, more string) (all []recorded) {
 		all = append(all, recorded{name, append([]byte{kind}, body...)})
 	}
 	me := metadata{Boot: steering.BootID{'b'}, Address: self("b").Address, Weight: 4, Ready: true, View: 7}
-	all = append(all, recorded{"metadata", id.seal(c.metadataContext("b", recordedAt), extend(plainJSON(signedMetadata{me, version, id.next(), id.public()})))})
+	all = append(all,
+		recorded{"metadata",
+			id.seal(c.metadataContext("b", recordedAt), extend(plainJSON(signedMetadata{me, version, id.next(), id.public()})))})
 	mood := id.seal(c.context("record"), extend(plainJSON(record{Member: "b", Name: "mood", Seq: id.next(), Body: []byte("well")})))
-	say("list", kindList, extend(plainJSON(list{Seed: bytes.Repeat([]byte{5}, 16), SeedAgreed: true, Epochs: []steering.Epoch{recordedEpoch}, From: "b", Records: []recordID{{Member: "b", Name: "mood", Seq: id.seq}}})))
+	say("list", kindList,
+		extend(plainJSON(list{
+			Seed: bytes.Repeat([]byte{5}, 16), SeedAgreed: true, Epochs: []steering.Epoch{recordedEpoch},
+			From: "b", Records: []recordID{{Member: "b", Name: "mood", Seq: id.seq}},
+		})))
 	say("announce", kindAnnounce, extend(plainJSON(announce(recordedEpoch, "b"))))
 	say("epochRequest", kindEpochRequest, extend(plainJSON(epochRequest{"b", []announcement{announce(recordedEpoch, "")}})))
 	say("epochs", kindEpochs, extend(plainJSON([]steering.Epoch{recordedEpoch})))
 	say("records", kindRecords, mood)
 	say("recordID", kindRecordID, extend(plainJSON(recordID{"b", "mood", id.seq, "b"})))
-	say("recordRequest", kindRecordRequest, extend(plainJSON(recordRequest{From: "b", Want: []recordID{{Member: "a", Name: "mood", Seq: 3}}})))
+	say("recordRequest", kindRecordRequest,
+		extend(plainJSON(recordRequest{From: "b", Want: []recordID{{Member: "a", Name: "mood", Seq: 3}}})))
 	say("digest", kindDigest, extend(plainJSON(digest{From: "b", Digest: 77})))
 	say("recordIDs", kindRecordIDs, extend(plainJSON(recordIDs{"b", []recordID{{Member: "b", Name: "mood", Seq: id.seq}}})))
 	me.Leaving = true
@@ -87,7 +94,9 @@ func currentMessages(version int, more string) (all []recorded) {
 // needs a new protocolVersion and a new recording beside the old one. UPDATE=1 writes the
 // recording.
 func TestTheMessagesOfAVersionNeverChange(t *testing.T) {
-	for version, now := range map[string][]recorded{"3": currentMessages(protocolVersion, ""), "4": currentMessages(protocolVersion+1, `"zz":{"more":[1,"two"]},`)} {
+	for version, now := range map[string][]recorded{
+		"3": currentMessages(protocolVersion, ""), "4": currentMessages(protocolVersion+1, `"zz":{"more":[1,"two"]},`),
+	} {
 		var text strings.Builder
 		for _, m := range now {
 			text.WriteString(m.name + " " + strconv.Quote(string(m.text)) + "\n")

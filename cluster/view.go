@@ -20,12 +20,13 @@ const (
 	maxEpochs    = 32                     // epochs kept
 	removalStep  = 300 * time.Millisecond // the k-th live member waits k times as long before it removes a dead one
 	appearWithin = 10 * time.Second       // how long a member listed in a new epoch has to appear
-	joinWait     = 90 * time.Second       // how long a join waits for an unresponsive member; systemd's watchdog restarts a supervisor after 60 s
-	burst        = 8                      // epochs that a node may create in a row
-	refill       = time.Second            // interval between epochs once the burst is used up
-	maxMembers   = 4096                   // members of an epoch
-	maxName      = 128                    // bytes of a member's name
-	maxWeight    = 1 << 16                // largest weight of a member
+	// how long a join waits for an unresponsive member; systemd's watchdog restarts a supervisor after 60 s
+	joinWait   = 90 * time.Second
+	burst      = 8           // epochs that a node may create in a row
+	refill     = time.Second // interval between epochs once the burst is used up
+	maxMembers = 4096        // members of an epoch
+	maxName    = 128         // bytes of a member's name
+	maxWeight  = 1 << 16     // largest weight of a member
 )
 
 // view is what this node knows about the cluster, together with the rules by which it creates epochs and merges other

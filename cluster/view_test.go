@@ -312,7 +312,9 @@ func TestTwoNodesThatMeetShareOneSeed(t *testing.T) {
 			v := newView(self(name))
 			v.seed[0], v.seedAgreed = rapid.Byte().Draw(t, "seed"), rapid.Bool().Draw(t, "seed_agreed")
 			if v.seedAgreed {
-				v.merge([]steering.Epoch{{Counter: rapid.Uint64Range(1, 3).Draw(t, "counter"), Origin: name, Members: []steering.Member{self(name)}}})
+				v.merge([]steering.Epoch{{
+					Counter: rapid.Uint64Range(1, 3).Draw(t, "counter"), Origin: name, Members: []steering.Member{self(name)},
+				}})
 			}
 			return v
 		}
@@ -336,7 +338,10 @@ func TestMergeDoesNotDependOnOrder(t *testing.T) {
 		epochs := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) steering.Epoch {
 			m := self("m")
 			m.Weight = rapid.IntRange(0, 2).Draw(t, "weight")
-			return steering.Epoch{Counter: rapid.Uint64Range(1, 40).Draw(t, "counter"), Origin: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "origin"), Members: []steering.Member{m}}
+			return steering.Epoch{
+				Counter: rapid.Uint64Range(1, 40).Draw(t, "counter"),
+				Origin:  rapid.SampledFrom([]string{"a", "b"}).Draw(t, "origin"), Members: []steering.Member{m},
+			}
 		}), 0, 90).Draw(t, "epochs")
 		one, other := newView(self("a")), newView(self("b"))
 		one.merge(epochs)

@@ -43,7 +43,8 @@ func FuzzMessages(f *testing.F) {
 func TestLackingReturnsMissingEpochs(t *testing.T) {
 	one := steering.Epoch{Counter: 1, Origin: "a"}
 	two := steering.Epoch{Counter: 2, Origin: "a"}
-	other := steering.Epoch{Counter: 2, Origin: "a", Members: []steering.Member{self("b")}} // the same counter and origin with other members
+	// the same counter and origin with other members
+	other := steering.Epoch{Counter: 2, Origin: "a", Members: []steering.Member{self("b")}}
 	got := lacking([]steering.Epoch{two, one}, []announcement{announce(one, "x"), announce(other, "y")})
 	if len(got) != 1 || !equalEpochs(got[0], two) {
 		t.Errorf("got %s", lines(got))
@@ -56,7 +57,10 @@ func TestGossipMessagesFitTheirLimits(t *testing.T) {
 	if n := len(encode(kindAnnounce, announce(e, name))); n > 512 {
 		t.Errorf("an announcement takes %d bytes", n)
 	}
-	meta, err := json.Marshal(metadata{Boot: steering.BootID{255, 255, 255, 255, 255, 255, 255, 255}, Address: self("a").Address.Unmap(), Weight: maxWeight, Ready: true, Leaving: true, View: 65535})
+	meta, err := json.Marshal(metadata{
+		Boot: steering.BootID{255, 255, 255, 255, 255, 255, 255, 255}, Address: self("a").Address.Unmap(),
+		Weight: maxWeight, Ready: true, Leaving: true, View: 65535,
+	})
 	if err != nil || len(meta) > 400 {
 		t.Errorf("metadata takes %d bytes, %v", len(meta), err)
 	}

@@ -57,7 +57,8 @@ listeners:
   tls: { bind: "127.0.0.1:%[8]d", protocol: https, tls: { certificates: [{ acme: [panel.example] }] } }
 routes: [{ respond: { status: 200 } }]
 `, i, s.dir, p.network, p.ca.Directory, p.ca.File, web, p.plain, s.port)
-	if err := errors.Join(os.WriteFile(s.file(), []byte(text), 0o600), os.WriteFile(s.dir+"/key", []byte(p.key.String()), 0o600)); err != nil {
+	if err := errors.Join(os.WriteFile(s.file(), []byte(text), 0o600),
+		os.WriteFile(s.dir+"/key", []byte(p.key.String()), 0o600)); err != nil {
 		p.t.Fatal(err)
 	}
 	return s
@@ -80,7 +81,9 @@ func (p *provider) preissue(s *site, issuer *certtest.Authority, n int) {
 				"renew": now.Add(60 * day)},
 		} {
 			body["names"], body["directory"] = names, p.ca.Directory
-			text, _ := json.Marshal(map[string]any{"name": fmt.Sprintf("%s/%x", kind, sum[:16]), "rank": 1, "expires": now.Add(97 * day), "body": body})
+			text, _ := json.Marshal(map[string]any{
+				"name": fmt.Sprintf("%s/%x", kind, sum[:16]), "rank": 1, "expires": now.Add(97 * day), "body": body,
+			})
 			err = errors.Join(err, os.WriteFile(fmt.Sprintf("%s/%s-%x.json", dir, kind, sum[:16]), text, 0o600))
 		}
 	}
@@ -101,7 +104,8 @@ func (p *provider) await(what string, ok func() bool) {
 
 // serves reports whether a client accepts the certificate of a node for a domain.
 func (s *site) serves(domain string, roots *x509.CertPool) bool {
-	c, err := tls.DialWithDialer(&net.Dialer{Timeout: time.Minute}, "tcp", fmt.Sprintf("127.0.0.1:%d", s.port), &tls.Config{ServerName: domain, RootCAs: roots})
+	c, err := tls.DialWithDialer(&net.Dialer{Timeout: time.Minute}, "tcp", fmt.Sprintf("127.0.0.1:%d", s.port),
+		&tls.Config{ServerName: domain, RootCAs: roots})
 	return err == nil && c.Close() == nil
 }
 
@@ -115,7 +119,9 @@ func loopbackBytes() (n float64) {
 func TestNewNodesGetAllCertificatesOnDemandAndKeepThemAlone(t *testing.T) {
 	t.Parallel()
 	testenv.NeedThorough(t, "TestACustomersDomainGetsACertificateOnDemand")
-	p := &provider{t: t, network: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), rand.IntN(250)), key: cluster.NewKey(), plain: porttest.Free(t)}
+	p := &provider{
+		t: t, network: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), rand.IntN(250)), key: cluster.NewKey(), plain: porttest.Free(t),
+	}
 	p.ca = acmetest.Start(t, acmetest.Ports{HTTP: p.plain})
 	nodes, issuer := []*site{p.newNode(1), p.newNode(2), p.newNode(3)}, certtest.New("earlier")
 	p.preissue(nodes[0], issuer, *onDemand)
@@ -146,7 +152,8 @@ func TestNewNodesGetAllCertificatesOnDemandAndKeepThemAlone(t *testing.T) {
 		before := loopbackBytes()
 		time.Sleep(*atRest)
 		t.Logf("at rest a node sends %.1f kB/s", (loopbackBytes()-before)/atRest.Seconds()/3000)
-		t.Logf("resident MiB: supervisor %d, worker %d", last.footprint(last.supervisors()[0]).pages/256, last.footprint(last.pids()[0]).pages/256)
+		t.Logf("resident MiB: supervisor %d, worker %d",
+			last.footprint(last.supervisors()[0]).pages/256, last.footprint(last.pids()[0]).pages/256)
 	}
 	p.ca.Stop()
 	for _, s := range nodes {

@@ -142,7 +142,8 @@ func TestACertificateIsRenewedRightAfterAnUpgrade(t *testing.T) {
 	if status, text := s.upgradeTo(lbdPath); status != http.StatusOK {
 		t.Fatal(status, text)
 	}
-	if err := admin.Dial(s.socket()).RenewCertificate(t.Context(), admin.CertificateRequest{Name: "a.example"}, api.ChangeOptions{}); err != nil {
+	if err := admin.Dial(s.socket()).RenewCertificate(t.Context(), admin.CertificateRequest{Name: "a.example"},
+		api.ChangeOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	s.until("clients get a new certificate", func() bool { return s.serial() != issued })

@@ -36,7 +36,8 @@ type supervisorAdapter struct {
 
 func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
 	if err := f.Supervisor.Apply(ctx, supervisor.Update{
-		Generation: u.Generation, File: u.File, Document: u.Document, Files: u.Files, Config: u.Config, Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
+		Generation: u.Generation, File: u.File, Document: u.Document, Files: u.Files, Config: u.Config,
+		Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
 		BeforeAccept: u.BeforeAccept, Rehearsal: u.Rehearsal,
 		FullState: func() state.State {
 			f.setLast(u) // the monitor reads it for its targets
@@ -177,9 +178,12 @@ func (d *daemon) openCluster(keys []cluster.Key, note func(lb.Event)) (*cluster.
 	c := d.config
 	o := cluster.Options{
 		Name: c.Cluster.Name,
-		Self: steering.Member{Name: c.Node.Name, Boot: d.identity, Address: c.Node.Address, Weight: cmp.Or(c.Node.Weight, supervisor.Slots(c.Workers))},
+		Self: steering.Member{
+			Name: c.Node.Name, Boot: d.identity, Address: c.Node.Address, Weight: cmp.Or(c.Node.Weight, supervisor.Slots(c.Workers)),
+		},
 		Bind: c.Cluster.Bind, Join: c.Cluster.Join, Keys: keys,
-		StateFile: filepath.Join(c.Node.RunDir, "epochs.json"), IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: d.log, Notify: note,
+		StateFile:    filepath.Join(c.Node.RunDir, "epochs.json"),
+		IdentityFile: filepath.Join(c.Node.DataDir, "identity.json"), Log: d.log, Notify: note,
 	}
 	if d.datapath != nil {
 		o.Heartbeats = d.datapath.Heartbeats

@@ -9,7 +9,8 @@ import (
 
 func TestChecksOfAPoolNamedByHostSendTheirOwnHost(t *testing.T) {
 	for keys, want := range map[string]string{`, host: "shop.example:8443"`: "shop.example", "": ""} {
-		c, err := config.Parse([]byte(`pools: { app: { tls: { insecure: true, server_name: "{host}" }, check: { tcp: true`+keys+` }, backends: [] } }`), config.Options{})
+		c, err := config.Parse([]byte(`pools: { app: { tls: { insecure: true, server_name: "{host}" }, check: { tcp: true`+
+			keys+` }, backends: [] } }`), config.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}

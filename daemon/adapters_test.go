@@ -62,7 +62,8 @@ func firstProbe(t *testing.T, pool string, backend net.Addr) health.Change {
 		t.Fatal(err)
 	}
 	changes := make(chan health.Change, 1)
-	m := monitor{health.New(health.Options{Changed: func(c health.Change) { changes <- c }}), &supervisorAdapter{applied: node.Update{Config: cfg}}, slog.New(slog.DiscardHandler)}
+	m := monitor{health.New(health.Options{Changed: func(c health.Change) { changes <- c }}),
+		&supervisorAdapter{applied: node.Update{Config: cfg}}, slog.New(slog.DiscardHandler)}
 	m.Update(plan.Targets(cfg, nil), nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)

@@ -24,7 +24,8 @@ type backendOptions struct {
 func newAgent() *cobra.Command {
 	var o backendOptions
 	c := &cobra.Command{
-		Use: "agent --interface NAME --vip ADDRESS --from NETWORK", Short: "Make this host a backend of L4 services", Args: usage(cobra.NoArgs),
+		Use: "agent --interface NAME --vip ADDRESS --from NETWORK", Short: "Make this host a backend of L4 services",
+		Args: usage(cobra.NoArgs),
 		Long: `Make this host a backend of L4 services. The host decapsulates the packets of the
 load balancer's nodes (forward: ipip and gue), accepts packets for the VIPs, and does
 not answer ARP requests for them. The server must listen on all addresses or on the
@@ -74,7 +75,8 @@ func (o backendOptions) run(c *cobra.Command) error {
 		return err
 	}
 	for _, name := range o.interfaces {
-		fmt.Fprintf(c.OutOrStdout(), "%s: accepts packets for %s from %s\n", name, strings.Join(o.vips, ", "), cmp.Or(strings.Join(o.from, ", "), "its link"))
+		fmt.Fprintf(c.OutOrStdout(), "%s: accepts packets for %s from %s\n",
+			name, strings.Join(o.vips, ", "), cmp.Or(strings.Join(o.from, ", "), "its link"))
 	}
 	for _, note := range notes {
 		fmt.Fprintln(c.OutOrStdout(), "note:", note)

@@ -76,7 +76,8 @@ cluster: { name: lan, bind: "10.77.0.%[2]d:7946", join: ["10.77.0.1:7946"], key_
 listeners: { web: { bind: "%[5]s:80" }, web6: { bind: "[%[6]s]:80" } }
 routes: [{ respond: { status: 200, body: %[1]s } }]
 `, h.name, i+1, dir, pins, lanVIP, lanVIP6)
-	if err := errors.Join(os.WriteFile(h.file(), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte(key.String()+"\n"), 0o600)); err != nil {
+	if err := errors.Join(os.WriteFile(h.file(), []byte(text), 0o600),
+		os.WriteFile(filepath.Join(dir, "key"), []byte(key.String()+"\n"), 0o600)); err != nil {
 		l.t.Fatal(err)
 	}
 	l.t.Cleanup(func() { h.killSupervisors(); h.killWorkers() })
@@ -205,7 +206,9 @@ func TestOneNodeRepliesForAVIPAndAllServeIt(t *testing.T) {
 	}
 	l.hub.do("ip link set p%d master br0", slices.Index(l.hosts, cut))
 	l.expect("one node replies after the partition", owners)
-	l.until("the client has the MAC address of the owner, without a lookup", func() string { return differentFrom(owners[0], l.neighbour(lanVIP)) })
+	l.until("the client has the MAC address of the owner, without a lookup", func() string {
+		return differentFrom(owners[0], l.neighbour(lanVIP))
+	})
 
 	dead := l.host(owners[0])
 	dead.killSupervisors()
@@ -310,7 +313,8 @@ func TestTheAddressOfAForeignHostStaysThere(t *testing.T) {
 	l := newLAN(t)
 	keepalived := newNamespace(t)
 	l.hub.do("ip link add old type veth peer name eth0 address 02:00:00:00:00:99 netns %d && ip link set old master br0 up", keepalived.pid)
-	keepalived.do("ip link set lo up && ip link set eth0 up && ip addr add %s/24 dev eth0 && ip addr add %s/64 dev eth0 nodad", lanVIP, lanVIP6)
+	keepalived.do("ip link set lo up && ip link set eth0 up && ip addr add %s/24 dev eth0 && ip addr add %s/64 dev eth0 nodad",
+		lanVIP, lanVIP6)
 	l.startNodes()
 	l.until("the conflicts are reported", func() string {
 		var problems []string

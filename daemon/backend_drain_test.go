@@ -38,7 +38,8 @@ func (s *site) backend(i int) (b admin.Backend) {
 }
 
 func (s *site) drainBackend(i int, drain bool) error {
-	return admin.Dial(s.socket()).SetBackendOverride(s.t.Context(), api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: s.pool[i]}, Drain: &drain}, api.ChangeOptions{})
+	return admin.Dial(s.socket()).SetBackendOverride(s.t.Context(),
+		api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: s.pool[i]}, Drain: &drain}, api.ChangeOptions{})
 }
 
 // A draining backend gets no new requests. Its open requests and proxied connections are
@@ -240,7 +241,8 @@ func TestAWorkerThatDoesNotApplyADrainIsNamed(t *testing.T) {
 	}
 	err := s.drainBackend(0, true)
 	var e *admin.Error
-	if !errors.As(err, &e) || e.Code != admin.CodeLate || !strings.Contains(e.Detail, fmt.Sprintf("(pid %d)", pids[1])) || strings.Contains(e.Detail, fmt.Sprint(pids[0])) {
+	if !errors.As(err, &e) || e.Code != admin.CodeLate || !strings.Contains(e.Detail, fmt.Sprintf("(pid %d)", pids[1])) ||
+		strings.Contains(e.Detail, fmt.Sprint(pids[0])) {
 		t.Errorf("error %v, want %s with pid %d only", err, admin.CodeLate, pids[1])
 	}
 	if !s.backend(0).Drain {

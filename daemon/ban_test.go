@@ -168,7 +168,8 @@ func TestTheKernelFollowsAFileOfBlockedNetworks(t *testing.T) {
 	f.wantDropped("192.0.2.1:80", "10.0.1.2:80")
 	f.until("an exempt source is served", func() bool { return isServed(f.router, "10.0.1.2:80") })
 	write("# none\nshop.example\n")
-	if _, err := admin.Dial(f.socket()).Reload(t.Context(), api.ChangeOptions{}); err == nil || !strings.Contains(fmt.Sprint(err), "line 2 is not an address") {
+	if _, err := admin.Dial(f.socket()).Reload(t.Context(), api.ChangeOptions{}); err == nil ||
+		!strings.Contains(fmt.Sprint(err), "line 2 is not an address") {
 		t.Errorf("a reload with a bad file: %v", err)
 	}
 	f.wantDropped("192.0.2.1:80")
@@ -182,7 +183,8 @@ func TestABadDeployBansNoUserAndIsAProblem(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.configure("  - { match: { path: /picture }, respond: { status: 404 } }")
-	s.show(fmt.Sprint("127.0.0.1:", porttest.Free(t)), "trusted: [127.0.0.0/8]\nprotect: { ipv6_prefix: 56, ban: { scanners: { statuses: 404, responses: 2 } } }\n")
+	s.show(fmt.Sprint("127.0.0.1:", porttest.Free(t)),
+		"trusted: [127.0.0.0/8]\nprotect: { ipv6_prefix: 56, ban: { scanners: { statuses: 404, responses: 2 } } }\n")
 	s.start()
 	status := func(user, subnet int, path string) int {
 		r, _ := http.NewRequestWithContext(t.Context(), "GET", fmt.Sprintf("http://127.0.0.1:%d%s", s.port, path), nil)

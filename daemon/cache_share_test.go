@@ -117,8 +117,10 @@ cache: { memory: %[7]dMiB, share: %[4]t%[6]s }
 listeners: { web: { bind: "%[3]s.%[1]d:8080" } }
 routes: [{ filters: [%[8]s], %[9]s }]
 pools: { app: { backends: [%[5]q] }%[10]s }
-`, i+1, dir, c.network, c.share, c.backend.Listener.Addr(), strings.ReplaceAll(c.disk, "%s", dir), cmp.Or(c.memory, 32), cmp.Or(c.filters, "cache"), cmp.Or(c.target, "pool: app"), c.pools)
-	if err := errors.Join(os.WriteFile(s.file(), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte(c.key.String()+"\n"), 0o600)); err != nil {
+`, i+1, dir, c.network, c.share, c.backend.Listener.Addr(), strings.ReplaceAll(c.disk, "%s", dir),
+		cmp.Or(c.memory, 32), cmp.Or(c.filters, "cache"), cmp.Or(c.target, "pool: app"), c.pools)
+	if err := errors.Join(os.WriteFile(s.file(), []byte(text), 0o600),
+		os.WriteFile(filepath.Join(dir, "key"), []byte(c.key.String()+"\n"), 0o600)); err != nil {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() { s.killSupervisors(); s.killWorkers() })
@@ -158,7 +160,8 @@ func (c *cacheCluster) get(client *http.Client, node, object int) error {
 	body := bytes.NewBuffer(make([]byte, 0, c.size+bytes.MinRead))
 	_, err = body.ReadFrom(r.Body)
 	if err == nil && (r.StatusCode != 200 || body.String() != c.object(path)) {
-		err = fmt.Errorf("%s from node %d: status %d, %d bytes, Cache-Status %q", path, node+1, r.StatusCode, body.Len(), r.Header.Values("Cache-Status"))
+		err = fmt.Errorf("%s from node %d: status %d, %d bytes, Cache-Status %q",
+			path, node+1, r.StatusCode, body.Len(), r.Header.Values("Cache-Status"))
 	}
 	return err
 }
@@ -250,7 +253,8 @@ func TestNodesShareACacheWhileOthersComeAndGo(t *testing.T) {
 				time.Sleep(*loadPause)
 				return over.Load()
 			})
-			t.Logf("edge-3 is %s: %d requests to the others, %d failed, %d to the backend", step.name, sent, failed, c.fetches.Load()-before)
+			t.Logf("edge-3 is %s: %d requests to the others, %d failed, %d to the backend",
+				step.name, sent, failed, c.fetches.Load()-before)
 		})
 		time.Sleep(200 * time.Millisecond) // traffic before the step
 		step.do()
@@ -276,7 +280,8 @@ func TestSharingMultipliesTheMemory(t *testing.T) {
 		c.request(requests, objects, []int{0, 1, 2}, never)
 		fetches := c.fetches.Load() - before
 		ratios[i] = 1 - float64(fetches)/float64(requests)
-		t.Logf("share: %t: %d fetches to fill the caches, then %d for %d requests: hit ratio %.3f", share, before, fetches, requests, ratios[i])
+		t.Logf("share: %t: %d fetches to fill the caches, then %d for %d requests: hit ratio %.3f",
+			share, before, fetches, requests, ratios[i])
 		for _, s := range c.nodes {
 			s.killSupervisors()
 			s.killWorkers()

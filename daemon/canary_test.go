@@ -36,7 +36,9 @@ func TestACanaryContinuesThroughAnUpgradeAndTheDeathOfTheDecidingNode(t *testing
 	testenv.NeedThorough(t, "TestRealDaemon/canary")
 	var status atomic.Int32
 	status.Store(200)
-	next := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "canary", int(status.Load())) }))
+	next := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "canary", int(status.Load()))
+	}))
 	defer next.Close()
 	c := (&cacheCluster{t: t, size: 10, filters: "request_id",
 		target: "split: { app: 3, next: 1 }, promote: { after: 1s, requests: 50, latency: 1000x }",

@@ -64,7 +64,8 @@ func TestAStartOutlastsTheChildOfAKilledSupervisor(t *testing.T) {
 		t.Fatal(err)
 	}
 	text = fmt.Appendf(text, "admin: { http: %q }\n", address)
-	if err := errors.Join(os.WriteFile(s.file(), text, 0o644), os.Mkdir(filepath.Join(s.dir, "data"), 0o700), os.Mkdir(filepath.Join(s.dir, "run"), 0o755)); err != nil {
+	if err := errors.Join(os.WriteFile(s.file(), text, 0o644), os.Mkdir(filepath.Join(s.dir, "data"), 0o700),
+		os.Mkdir(filepath.Join(s.dir, "run"), 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	lock, err := os.Create(filepath.Join(s.dir, "data", "lock"))
@@ -112,7 +113,8 @@ func TestAKilledWorkerFailsOnlyWhatItHadAccepted(t *testing.T) {
 	l.end()
 	// Every client has one request under way when a worker dies.
 	if l.refused.Load() > 0 || l.failed.Load() > int64(clients*kills) {
-		t.Errorf("%d of %d requests failed, %d of them to connect; the first: %v", l.failed.Load(), l.sent.Load(), l.refused.Load(), l.first)
+		t.Errorf("%d of %d requests failed, %d of them to connect; the first: %v",
+			l.failed.Load(), l.sent.Load(), l.refused.Load(), l.first)
 	}
 	t.Logf("%d kills: %d requests, %d failed, none to connect", kills, l.sent.Load(), l.failed.Load())
 }

@@ -47,7 +47,9 @@ func (c *cacheCluster) burst(user string, nodes ...int) int {
 // users get more requests. Without the other nodes, each node would allow 10.
 func TestNodesLimitAUserTogether(t *testing.T) {
 	t.Parallel()
-	c := (&cacheCluster{t: t, size: 100, filters: `rate_limit: { per_second: 0.001, burst: 10, by: "header:X-User", over: cluster }`}).start(3)
+	c := (&cacheCluster{
+		t: t, size: 100, filters: `rate_limit: { per_second: 0.001, burst: 10, by: "header:X-User", over: cluster }`,
+	}).start(3)
 	user := 0
 	for _, nodes := range [][]int{{0, 1, 2}, {0}, {1}, {2}} {
 		var got []int

@@ -63,7 +63,10 @@ func TestAllWorkersShareTheLimitOfConnections(t *testing.T) {
 	fill("at first")
 	old := s.pids()
 	syscall.Kill(old[0], syscall.SIGKILL)
-	s.until("another worker replaces the killed one", func() bool { now := s.pids(); return len(now) == 2 && !slices.Contains(now, old[0]) })
+	s.until("another worker replaces the killed one", func() bool {
+		now := s.pids()
+		return len(now) == 2 && !slices.Contains(now, old[0])
+	})
 	open = slices.DeleteFunc(open, func(k *talk) bool { return !served(k) })
 	fill("after a crash")
 

@@ -53,7 +53,8 @@ func TestACrashOfAWorkerIsKept(t *testing.T) {
 			as.said == "" && crash.Output != "":
 			t.Errorf("%v: it said %.200q", as.signal, crash.Output)
 		case len(crash.Requests) == 0 || crash.Begun-crash.Ended != 1:
-			t.Errorf("%v, adopted %v: %d requests begun, %d ended, kept %v", as.signal, as.adopted, crash.Begun, crash.Ended, crash.Requests)
+			t.Errorf("%v, adopted %v: %d requests begun, %d ended, kept %v",
+				as.signal, as.adopted, crash.Begun, crash.Ended, crash.Requests)
 		case !crash.Requests[0].UnderWay || crash.Requests[0].Path != "/never" || crash.Requests[0].Listener != "web":
 			t.Errorf("%v: the last request was %+v", as.signal, crash.Requests[0])
 		}
@@ -94,7 +95,8 @@ func TestAPanicOfAWorkerIsKeptWithItsLastRequests(t *testing.T) {
 		return err == nil && len(all) > 0
 	})
 	crash := all[0]
-	if !strings.HasPrefix(crash.Output, "panic: as requested") || !strings.Contains(crash.Output, "daemon.burst(") || strings.Count(crash.Output, "\ngoroutine ") < 3 {
+	if !strings.HasPrefix(crash.Output, "panic: as requested") || !strings.Contains(crash.Output, "daemon.burst(") ||
+		strings.Count(crash.Output, "\ngoroutine ") < 3 {
 		t.Errorf("it said %.600q", crash.Output)
 	}
 	if crash.How != "exit status 2" || crash.Begun != 4 || crash.Ended != 3 || crash.Failed != 1 || len(crash.Requests) != 4 {
@@ -106,18 +108,22 @@ func TestAPanicOfAWorkerIsKeptWithItsLastRequests(t *testing.T) {
 		underWay bool
 	}{{"/never", 0, true}, {"/", 200, false}, {"/failing", 503, false}, {"/", 200, false}} {
 		r := crash.Requests[i]
-		if r.Path != want.path || r.Status != want.status || r.UnderWay != want.underWay || r.Method != "GET" || r.Listener != "web" || !strings.HasPrefix(r.Route, "route:") {
+		if r.Path != want.path || r.Status != want.status || r.UnderWay != want.underWay || r.Method != "GET" ||
+			r.Listener != "web" || !strings.HasPrefix(r.Route, "route:") {
 			t.Errorf("request %d: %+v, want %+v", i, r, want)
 		}
 	}
-	if routes := map[string]bool{crash.Requests[0].Route: true, crash.Requests[1].Route: true, crash.Requests[2].Route: true}; len(routes) != 3 {
+	if routes := map[string]bool{
+		crash.Requests[0].Route: true, crash.Requests[1].Route: true, crash.Requests[2].Route: true,
+	}; len(routes) != 3 {
 		t.Errorf("routes %v", routes)
 	}
 	s.until("it is replaced", func() bool {
 		now := s.workers()
 		return len(now) == 2 && now[0].State == "ready" && now[1].State == "ready"
 	})
-	t.Logf("%s: %.60q..., %d bytes of stacks; %d requests, %d failed, the last: %+v", crash.How, crash.Output, len(crash.Output), crash.Begun, crash.Failed, crash.Requests[0])
+	t.Logf("%s: %.60q..., %d bytes of stacks; %d requests, %d failed, the last: %+v",
+		crash.How, crash.Output, len(crash.Output), crash.Begun, crash.Failed, crash.Requests[0])
 }
 
 // under begins a request that does not end, after one that does.

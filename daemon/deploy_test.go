@@ -27,7 +27,8 @@ func throughSSH(t *testing.T) func(args ...string) (output string, code int) {
 	}
 	dir, lbctl := t.TempDir(), testenv.Binary(t, "lbctl")
 	if err := errors.Join(exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", dir+"/key").Run(),
-		os.WriteFile(dir+"/sshd_config", fmt.Appendf(nil, "HostKey %[1]s/key\nAuthorizedKeysFile %[1]s/key.pub\nStrictModes no\nUsePAM %s\n"+
+		os.WriteFile(dir+
+			"/sshd_config", fmt.Appendf(nil, "HostKey %[1]s/key\nAuthorizedKeysFile %[1]s/key.pub\nStrictModes no\nUsePAM %s\n"+
 			"ForceCommand echo a greeting; PATH=%s:$PATH; eval \"$SSH_ORIGINAL_COMMAND\"\n", dir, pam, filepath.Dir(lbctl)), 0o600),
 		os.WriteFile(dir+"/ssh_config", fmt.Appendf(nil, "Host edge\nProxyCommand %s -i -f %[2]s/sshd_config\nIdentityFile %[2]s/key\n"+
 			"StrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nBatchMode yes\n", sshd, dir), 0o600),

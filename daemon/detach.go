@@ -12,7 +12,8 @@ import (
 func newDetach() *cobra.Command {
 	c := &cobra.Command{
 		Use: "detach", Short: "Remove lbd's programs and settings from the kernel", Args: usage(cobra.NoArgs),
-		Long: "Remove everything that stays after lbd has exited: BPF programs and maps, routes, kernel settings, and workers whose supervisor was killed. Stop lbd before you run this command.",
+		Long: "Remove everything that stays after lbd has exited: BPF programs and maps, routes, kernel settings, " +
+			"and workers whose supervisor was killed. Stop lbd before you run this command.",
 	}
 	file := configFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {

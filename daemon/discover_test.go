@@ -121,7 +121,9 @@ func newFamily(t *testing.T, addresses ...string) family {
 			continue
 		}
 		for i, l := range all {
-			s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "backend "+addresses[i]) }))
+			s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				io.WriteString(w, "backend "+addresses[i])
+			}))
 			s.Listener.Close()
 			s.Listener = l
 			s.Start()
@@ -219,14 +221,16 @@ func TestBackendsAreDiscoveredUnderTraffic(t *testing.T) {
 		t.Errorf("the pool that is listed: %q", got)
 	}
 	s.answers("dns", "503")
-	for _, want := range []string{"discovery dns app.test", "discovery srv _http._tcp.app.test", "discovery file " + list, "has never responded"} {
+	for _, want := range []string{"discovery dns app.test", "discovery srv _http._tcp.app.test", "discovery file " +
+		list, "has never responded"} {
 		if got := s.problems(); !strings.Contains(got, want) {
 			t.Errorf("problems lack %q:\n%s", want, got)
 		}
 	}
 
 	z.set("app.test. A", "app.test. 1 IN A 127.0.0.2")
-	z.set("_http._tcp.app.test. SRV", "_http._tcp.app.test. 1 IN SRV 1 10 "+b.port+" one.test.", "_http._tcp.app.test. 1 IN SRV 9 10 "+b.port+" spare.test.")
+	z.set("_http._tcp.app.test. SRV", "_http._tcp.app.test. 1 IN SRV 1 10 "+b.port+
+		" one.test.", "_http._tcp.app.test. 1 IN SRV 9 10 "+b.port+" spare.test.")
 	z.set("one.test. A", "one.test. 1 IN A 127.0.0.1")
 	z.set("spare.test. A", "spare.test. 1 IN A 127.0.0.3")
 	z.start(t)
@@ -260,7 +264,8 @@ func TestBackendsAreDiscoveredUnderTraffic(t *testing.T) {
 	z.fail(dns.RcodeServerFailure)
 	s.until("they are problems", func() bool {
 		p := s.problems()
-		return strings.Contains(p, "SERVFAIL; lbd keeps using the last result: 3 backends") && strings.Contains(p, "no such file or directory; lbd keeps using the last result: 2 backends")
+		return strings.Contains(p, "SERVFAIL; lbd keeps using the last result: 3 backends") &&
+			strings.Contains(p, "no such file or directory; lbd keeps using the last result: 2 backends")
 	})
 	z.stop()
 	keeps := func(when string) {

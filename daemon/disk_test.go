@@ -118,13 +118,17 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 	}{
 		{"full", "no space left on device", func(t *testing.T, s *site) (func(), func()) {
 			d, data := newDisk(t, s), filepath.Join(s.dir, "data")
-			return func() { d.do("dd if=/dev/zero of=" + data + "/much bs=64k 2>/dev/null || true") }, func() { d.do("rm " + data + "/much") }
+			return func() {
+				d.do("dd if=/dev/zero of=" + data + "/much bs=64k 2>/dev/null || true")
+			}, func() { d.do("rm " + data + "/much") }
 		}, false},
 		{"read-only", "read-only file system", func(t *testing.T, s *site) (func(), func()) {
 			d, data := newDisk(t, s), filepath.Join(s.dir, "data")
 			// Files that are open for writing keep it from being remounted, not from
 			// being covered.
-			return func() { d.do("mount --bind " + data + " " + data + " && mount -o remount,bind,ro " + data) }, func() { d.do("umount " + data) }
+			return func() {
+				d.do("mount --bind " + data + " " + data + " && mount -o remount,bind,ro " + data)
+			}, func() { d.do("umount " + data) }
 		}, false},
 		{"not ours", "permission denied", func(t *testing.T, s *site) (func(), func()) {
 			data := filepath.Join(s.dir, "data")
@@ -162,7 +166,8 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 				t.Fatal(err)
 			}
 			daemon := s.start()
-			for _, err := range []error{s.order("POST", "/v1/config/adopt", ""), s.order("PUT", "/v1/config", l.objects(1)), s.order("POST", "/v1/backends/override", l.drain(0, true))} {
+			for _, err := range []error{s.order("POST", "/v1/config/adopt", ""),
+				s.order("PUT", "/v1/config", l.objects(1)), s.order("POST", "/v1/backends/override", l.drain(0, true))} {
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -194,7 +199,8 @@ func TestADiskThatTakesNothingLeavesWhatRuns(t *testing.T) {
 			if got := s.history(); got != generations {
 				t.Errorf("the history is\n%s\nit was\n%s", got, generations)
 			}
-			if p := s.problems(); !strings.Contains(p, "data_dir: changes and operator overrides are rejected") || !strings.Contains(p, c.says) {
+			if p := s.problems(); !strings.Contains(p, "data_dir: changes and operator overrides are rejected") ||
+				!strings.Contains(p, c.says) {
 				t.Errorf("problems:\n%s", p)
 			}
 			if !c.spent {

@@ -89,7 +89,8 @@ func (r *vipRack) newHost(i int, key cluster.Key) *host {
 	r.t.Helper()
 	h, pins := namespaceHost(r.t, i)
 	dir := h.dir
-	r.hub.do("ip link add p%d type veth peer name eth0 netns %d && ip link set p%d master br0 up && ethtool -K p%d tx off >/dev/null", i, h.space.pid, i, i)
+	r.hub.do("ip link add p%d type veth peer name eth0 netns %d && ip link set p%d master br0 up && ethtool -K p%d tx off >/dev/null",
+		i, h.space.pid, i, i)
 	h.space.do("ip link set lo up && ip addr add 10.77.0.%d/24 dev eth0 && ip link set eth0 up && echo 0 >/proc/sys/net/ipv4/conf/all/rp_filter && echo 0 >/proc/sys/net/ipv4/conf/eth0/rp_filter", i+1)
 	h.enter = []string{"nsenter", "-n", "-t", fmt.Sprint(h.space.pid), "--"}
 	text := fmt.Sprintf(`
@@ -106,7 +107,8 @@ listeners:
 pools:
   echo: { backends: ["10.77.0.254:7001"] }
 `, h.name, i+1, dir, pins, rackVIP)
-	if err := errors.Join(os.WriteFile(h.file(), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte(key.String()+"\n"), 0o600)); err != nil {
+	if err := errors.Join(os.WriteFile(h.file(), []byte(text), 0o600),
+		os.WriteFile(filepath.Join(dir, "key"), []byte(key.String()+"\n"), 0o600)); err != nil {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { h.killSupervisors(); h.killWorkers() })
@@ -156,7 +158,8 @@ func (r *vipRack) apart() string {
 		if serving != len(r.hosts) || s.Fastpath.Epoch != r.hosts[0].status().Fastpath.Epoch {
 			return fmt.Sprintf("%s finds %+v", h.name, s.Nodes)
 		}
-		if notes := strings.Join(s.Notes, "\n"); strings.Contains(notes, "is not configured on") || strings.Contains(notes, "no other node") {
+		if notes := strings.Join(s.Notes, "\n"); strings.Contains(notes, "is not configured on") ||
+			strings.Contains(notes, "no other node") {
 			return h.name + ": " + notes
 		}
 	}
@@ -334,7 +337,8 @@ func TestAListenerOfAClusterDrainsAndNothingFails(t *testing.T) {
 	r.until("the others keep their new connections", func() string {
 		for _, peer := range []*host{r.hosts[0], r.hosts[2]} {
 			apart := func(note string) bool {
-				return strings.HasPrefix(note, "VIP "+rackVIP+"/tcp") && strings.Contains(note, name) && strings.Contains(note, "is not configured on")
+				return strings.HasPrefix(note, "VIP "+rackVIP+"/tcp") && strings.Contains(note, name) &&
+					strings.Contains(note, "is not configured on")
 			}
 			if notes := peer.status().Notes; !slices.ContainsFunc(notes, apart) {
 				return fmt.Sprintf("%s: %q", peer.name, notes)
@@ -487,7 +491,9 @@ func TestConnectionsOfAWithdrawnVIPSurviveANewSupervisor(t *testing.T) {
 	if err := drained.orderListener("echo", true); err != nil {
 		t.Fatal(err)
 	}
-	drained.until("the peer has the withdrawal", func() bool { return slices.Contains(r.hosts[0].eventKinds(rackVIP+"/tcp"), "vip.partial") })
+	drained.until("the peer has the withdrawal", func() bool {
+		return slices.Contains(r.hosts[0].eventKinds(rackVIP+"/tcp"), "vip.partial")
+	})
 	open := r.open(40)
 	if err := drained.orderListener("echo", false); err != nil {
 		t.Fatal(err)

@@ -29,7 +29,8 @@ pools: { app: { backends: "10.0.0.1:80" } }
 		command, want string
 		code          int
 	}{
-		{"lbd validate --skip-missing -c lbd.yaml", `lbd.yaml:3:5: note: GET http://any.example/admin.json reaches pool "app" by the route on line 4`, 0},
+		{"lbd validate --skip-missing -c lbd.yaml",
+			`lbd.yaml:3:5: note: GET http://any.example/admin.json reaches pool "app" by the route on line 4`, 0},
 		{"lbctl explain -c lbd.yaml http://any.example/admin.json", "route 2 (line 4): pool app\n", 0},
 		{"lbctl explain -c lbd.yaml http://any.example/admin", "respond 403\n", 0},
 		{"lbctl explain -c lbd.yaml http://any.example/admin --from 10.1.1.1:1 -o json", `"pool": "app"`, 0},

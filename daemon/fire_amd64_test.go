@@ -35,7 +35,8 @@ func TestUnderFireAtAnySystemCallStateIsOldOrNew(t *testing.T) {
 	t.Logf("seed %d", seed)
 	s := newSite(t)
 	l := &ledger{site: s, keys: []string{cluster.NewKey().String()}}
-	if err := errors.Join(os.WriteFile(filepath.Join(s.dir, "key"), []byte(l.keys[0]+"\n"), 0o600), os.WriteFile(s.file(), []byte(l.settings()+l.objects(0)), 0o644)); err != nil {
+	if err := errors.Join(os.WriteFile(filepath.Join(s.dir, "key"), []byte(l.keys[0]+"\n"), 0o600),
+		os.WriteFile(s.file(), []byte(l.settings()+l.objects(0)), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 	c := s.start()

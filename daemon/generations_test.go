@@ -173,7 +173,8 @@ func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 	var after remains
 	same := func() bool {
 		after = f.remains()
-		return maps.Equal(after.entries, before.entries) && slices.Equal(after.pins, before.pins) && slices.Equal(after.processes, before.processes) &&
+		return maps.Equal(after.entries, before.entries) && slices.Equal(after.pins, before.pins) &&
+			slices.Equal(after.processes, before.processes) &&
 			after.files <= before.files+2 && maps.Equal(after.run, before.run) && after.routes == before.routes
 	}
 	for end := time.Now().Add(20 * time.Second); !same() && time.Now().Before(end); {
@@ -183,7 +184,8 @@ func TestGenerationsLeaveNothingInTheKernel(t *testing.T) {
 		type all remains // all of it, not String's sums
 		t.Errorf("left behind:\n%+v, before\n%+v", all(after), all(before))
 	}
-	t.Logf("%d generations, %v each; %v; %d kills; %d requests through the fast path, %d failed", *lives, (took / time.Duration(*lives)).Round(time.Millisecond), after, kills, sent, failed)
+	t.Logf("%d generations, %v each; %v; %d kills; %d requests through the fast path, %d failed",
+		*lives, (took / time.Duration(*lives)).Round(time.Millisecond), after, kills, sent, failed)
 	if failed > kills { // each may meet the one that is asked
 		t.Errorf("%d requests failed, %d workers were killed", failed, kills)
 	}

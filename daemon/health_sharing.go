@@ -172,7 +172,8 @@ func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) 
 		e := lb.Event{Kind: "backend.ejected", Subject: b.ID.String(), Reason: lb.Outlier}
 		switch before := was[b.ID]; {
 		case b.Ejecting > before && (before == 0 || b.Ejecting == b.Workers):
-			e.Detail = fmt.Sprintf("by %d of %s until %s", b.Ejecting, words.Plural(b.Workers, "worker"), b.Ejected.Until.UTC().Format(time.RFC3339))
+			e.Detail = fmt.Sprintf("by %d of %s until %s",
+				b.Ejecting, words.Plural(b.Workers, "worker"), b.Ejected.Until.UTC().Format(time.RFC3339))
 			events = append(events, e)
 		case b.Ejecting == 0 && before > 0:
 			e.Kind = "backend.returned"

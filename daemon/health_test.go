@@ -131,5 +131,6 @@ pools:
 			t.Errorf("backend %d was probed %d times in %v, at most %d are its own", i, n, took, most)
 		}
 	}
-	t.Logf("%d requests, %d failed; %d probes of a backend in %v, one every %v", l.sent.Load(), l.failed.Load(), checks[0].Load()-before[0], took.Round(time.Millisecond), interval)
+	t.Logf("%d requests, %d failed; %d probes of a backend in %v, one every %v",
+		l.sent.Load(), l.failed.Load(), checks[0].Load()-before[0], took.Round(time.Millisecond), interval)
 }

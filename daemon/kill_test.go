@@ -96,7 +96,8 @@ func (l *ledger) change(kind int) error {
 		l.document = l.nextDocument
 	case 1:
 		l.nextDrained = !l.drained
-		if err := l.call("POST", "/v1/backends/override", fmt.Sprintf(`{"id":"app/%s","drain":%v}`, l.site.pool[0], l.nextDrained)); err != nil {
+		if err := l.call("POST", "/v1/backends/override",
+			fmt.Sprintf(`{"id":"app/%s","drain":%v}`, l.site.pool[0], l.nextDrained)); err != nil {
 			return err
 		}
 		l.drained = l.nextDrained
@@ -239,7 +240,8 @@ func TestLbdKeepsAcknowledgedChangesWhenItIsKilledDuringAChange(t *testing.T) {
 	s := newSite(t)
 	l := &ledger{site: s}
 	l.keys = []string{cluster.NewKey().String()}
-	if err := errors.Join(os.WriteFile(filepath.Join(s.dir, "key"), []byte(l.keys[0]+"\n"), 0o600), os.WriteFile(s.file(), []byte(l.settings()+l.objects(0)), 0o644)); err != nil {
+	if err := errors.Join(os.WriteFile(filepath.Join(s.dir, "key"), []byte(l.keys[0]+"\n"), 0o600),
+		os.WriteFile(s.file(), []byte(l.settings()+l.objects(0)), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 	c := s.start()

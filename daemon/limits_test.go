@@ -79,14 +79,16 @@ func TestWithoutDescriptorsAChangeIsRefusedWhole(t *testing.T) {
 			l.document, _ = strconv.Atoi(served)
 		}
 		if served != fmt.Sprint(l.document) {
-			t.Errorf("with %d more files: %s is served, %d was acknowledged, %v not heard; it said %s", more, served, l.document, open, verdict)
+			t.Errorf("with %d more files: %s is served, %d was acknowledged, %v not heard; it said %s",
+				more, served, l.document, open, verdict)
 		}
 	}
 	traffic.endUnfailed(t)
 	if refused == 0 || made == 0 {
 		t.Error("the limits were not near what a change needs")
 	}
-	t.Logf("%d changes made, %d refused for want of descriptors, %d not heard; %d requests, %d failed", made, refused, unheard, traffic.sent.Load(), traffic.failed.Load())
+	t.Logf("%d changes made, %d refused for want of descriptors, %d not heard; %d requests, %d failed",
+		made, refused, unheard, traffic.sent.Load(), traffic.failed.Load())
 }
 
 // roomFor is a limit of descriptors that leaves a process so many free ones.

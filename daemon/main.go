@@ -75,7 +75,8 @@ const documentAdvice = "This version rejects the shared configuration in data_di
 
 // fileAdvice replaces documentAdvice if the fault is in a file that the shared configuration refers to. In that case
 // the previous version would not start either.
-const fileAdvice = "The shared configuration in data_dir names a file that is missing or invalid. Restore that file, and start lbd again. " +
+const fileAdvice = "The shared configuration in data_dir names a file that is missing or invalid. Restore that file, " +
+	"and start lbd again. " +
 	"The newest file in data_dir/generations has that configuration."
 
 // describeSharedConfigErrors returns the message for errors in the saved shared configuration.
@@ -107,7 +108,8 @@ func describeError(err error, command string) (string, int) {
 	case errors.As(err, &es) && (command == "validate" || command == "run" && mayQuote(es)):
 		return es.Error() + "\n" + words.Plural(len(es), "error") + ".", exitConfig
 	case errors.As(err, &es):
-		return "lbd: " + strings.ReplaceAll(es.Public(), "; ", "\n") + "\n`lbd validate -c FILE` shows the lines and how to correct them.", exitConfig
+		return "lbd: " + strings.ReplaceAll(es.Public(), "; ", "\n") +
+			"\n`lbd validate -c FILE` shows the lines and how to correct them.", exitConfig
 	case errors.As(err, &c):
 		return "lbd: " + err.Error(), c.code
 	case errors.As(err, &locked):
@@ -160,7 +162,8 @@ func newRoot() *cobra.Command {
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		return codedError{exitUsage, fmt.Errorf("%w\nsee %s --help", err, c.CommandPath())}
 	})
-	root.AddCommand(newRun(), newValidate(), newExplain(), newReload(), newDetach(), newAgent(), newVersion(), newWorker(), newPreflight(), newGuard())
+	root.AddCommand(newRun(), newValidate(), newExplain(), newReload(), newDetach(), newAgent(),
+		newVersion(), newWorker(), newPreflight(), newGuard())
 	return root
 }
 

@@ -23,7 +23,8 @@ func TestTheManualIsThatOfTheCommands(t *testing.T) {
 		}},
 		{Head: "Files", Terms: [][2]string{
 			{"/etc/lbd/lbd.yaml", "the configuration"}, {"/var/lib/lbd", "generations, operator overrides and the audit log"},
-			{"/run/lbd", "the admin socket and the workers' control sockets"}, {"/sys/fs/bpf/lbd", "pinned BPF programs and maps, which stay after lbd has exited; lbd detach removes them"},
+			{"/run/lbd", "the admin socket and the workers' control sockets"},
+			{"/sys/fs/bpf/lbd", "pinned BPF programs and maps, which stay after lbd has exited; lbd detach removes them"},
 		}},
 		{Head: "See also", Text: []string{"lbctl(1), lbd.yaml(5)"}},
 	}}

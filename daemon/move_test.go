@@ -130,7 +130,8 @@ func TestAnUpgradeClosesNoPlainConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	raw, backend := porttest.Free(t), echoBackend(t)
-	text = bytes.Replace(text, []byte("listeners:\n"), fmt.Appendf(nil, "listeners:\n  raw: { bind: \"127.0.0.1:%d\", protocol: tcp, pool: echo }\n", raw), 1)
+	text = bytes.Replace(text, []byte("listeners:\n"),
+		fmt.Appendf(nil, "listeners:\n  raw: { bind: \"127.0.0.1:%d\", protocol: tcp, pool: echo }\n", raw), 1)
 	text = bytes.Replace(text, []byte("- pool: app"), []byte("- pool: echo"), 1)
 	text = fmt.Appendf(text, "  echo: { backends: [%q] }\n", backend)
 	if err := os.WriteFile(s.file(), text, 0o644); err != nil {
@@ -202,7 +203,8 @@ func TestWhatANewWorkerRefusesDrainsAndTheRestMoves(t *testing.T) {
 		t.Fatal(err)
 	}
 	raw, gone, kept := porttest.Free(t), echoBackend(t), echoBackend(t)
-	text = bytes.Replace(text, []byte("listeners:\n"), fmt.Appendf(nil, "listeners:\n  raw: { bind: \"127.0.0.1:%d\", protocol: tcp, pool: echo }\n", raw), 1)
+	text = bytes.Replace(text, []byte("listeners:\n"),
+		fmt.Appendf(nil, "listeners:\n  raw: { bind: \"127.0.0.1:%d\", protocol: tcp, pool: echo }\n", raw), 1)
 	text = bytes.Replace(text, []byte("- pool: app"), []byte("- pool: echo"), 1)
 	text = bytes.Replace(text, []byte("timeout: 5s"), []byte("timeout: 60s"), 1) // a busy machine needs more than 5 s
 	pools := func(backends ...string) []byte {

@@ -103,8 +103,10 @@ func (d *daemon) open() error {
 	}
 	restarted := os.Remove(d.renewalFile()) == nil
 	workers, err := supervisor.Open(context.Background(), supervisor.Options{
-		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(), Parse: parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
-		Flags: ownFlags, Launch: workerLaunch(), Compiled: compiled != nil, ReplaceAdopted: restarted || compiled != nil && d.handover.revocable(),
+		RunDir: c.Node.RunDir, DataDir: c.Node.DataDir, Binary: d.binary, Version: thisVersion(),
+		Parse: parseAdopted, Log: d.log, Tickets: ticketSecrets(keys),
+		Flags: ownFlags, Launch: workerLaunch(), Compiled: compiled != nil, ReplaceAdopted: restarted ||
+			compiled != nil && d.handover.revocable(),
 	})
 	if err != nil {
 		return err
@@ -132,7 +134,8 @@ func (d *daemon) open() error {
 	d.speaker = bgp.NewSpeaker(note)
 	d.roleChanged = make(chan struct{}, 1)
 	d.monitor = health.New(health.Options{
-		Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath, DialPath: d.dialPath, Funcs: thisProgram.Checks,
+		Changed: d.healthChanged, Served: workers.Served, Excluded: d.isExcluded, ProbePath: d.probePath,
+		DialPath: d.dialPath, Funcs: thisProgram.Checks,
 		AsWorker: workers.AsWorker,
 	})
 	d.loadHealthFile()
@@ -168,7 +171,8 @@ func (d *daemon) open() error {
 
 func (d *daemon) acmeOptions(note func(lb.Event)) acme.Options {
 	o := acme.Options{
-		Node: d.config.Node.Name, Dir: filepath.Join(d.config.Node.DataDir, "acme"), Read: node.Reader(d.file), Programs: filepath.Dir(d.file),
+		Node: d.config.Node.Name, Dir: filepath.Join(d.config.Node.DataDir, "acme"), Read: node.Reader(d.file),
+		Programs: filepath.Dir(d.file),
 		Requests: d.supervisor.CertificateRequests, Requested: d.supervisor.CertificateRequested(),
 		Note: note, Log: d.log, Version: thisVersion(), Now: wallClock,
 	}
@@ -272,7 +276,8 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
 		Discovery: d.discovery, Certificates: d.acme, Speaker: d.speaker, DatapathError: pathless, Version: thisVersion(), Log: d.log,
 		Events: filepath.Join(d.config.Node.RunDir, "events"), Now: wallClock,
-		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(), BanReports: d.supervisor.BanReports(),
+		VIPHistory: filepath.Join(d.config.Node.RunDir, "vips.json"), AddressesChanged: d.interfaces.Changed(),
+		BanReports: d.supervisor.BanReports(),
 	}
 	if d.datapath != nil {
 		o.Datapath = d.datapath

@@ -35,7 +35,8 @@ import (
 )
 
 var (
-	partitionTime  = flag.Duration("partitions", testenv.Amount(10*time.Second, 3*time.Second), "how long TestPartitionsHeal cuts and heals")
+	partitionTime = flag.Duration("partitions", testenv.Amount(10*time.Second, 3*time.Second),
+		"how long TestPartitionsHeal cuts and heals")
 	partitionNodes = flag.Int("partition-nodes", testenv.Amount(5, 3), "how many nodes it has")
 	// The default is for a busy host. TestAPartitionOfAnyLengthHealsSoon in package cluster
 	// bounds the time on a clock of its own.
@@ -161,7 +162,9 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	}
 	var own atomic.Pointer[netip.AddrPort]
 	p.cluster, err = cluster.Open(cluster.Options{
-		Name: "world", Self: steering.Member{Name: p.name, Boot: steering.BootID{byte(i + 1)}, Address: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), Weight: 1},
+		Name: "world", Self: steering.Member{
+			Name: p.name, Boot: steering.BootID{byte(i + 1)}, Address: netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)}), Weight: 1,
+		},
 		Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key}, Notify: note,
 		IdentityFile: filepath.Join(home, "data", "identity.json"),
 		Reaches: func(to netip.AddrPort) bool {
@@ -181,7 +184,8 @@ func (w *world) play(dir string, i int, key cluster.Key) *player {
 	w.t.Cleanup(store.Close)
 	skew := time.Duration(w.random.IntN(600)-300) * time.Second
 	p.node, err = node.New(node.Options{
-		State: state, Supervisor: newIdleSupervisor(), Monitor: monitor{p.monitor, &supervisorAdapter{}, slog.New(slog.DiscardHandler)}, Cluster: p.cluster,
+		State: state, Supervisor: newIdleSupervisor(),
+		Monitor: monitor{p.monitor, &supervisorAdapter{}, slog.New(slog.DiscardHandler)}, Cluster: p.cluster,
 		Store: store, DatapathError: errors.New("none"), Log: slog.New(slog.DiscardHandler),
 		Now: func() time.Time { return time.Now().Add(skew) },
 	})
@@ -320,7 +324,8 @@ func (w *world) differs() string {
 				for _, said := range p.cluster.Records("config") {
 					direct += fmt.Sprintf(" %s:%s", said.Member, said.Body)
 				}
-				return fmt.Sprintf("%s believes that %s has %s (alive: %v); counters %+v; it heard%s", p.name, other.name, theirs.SharedGeneration, theirs.Alive, p.cluster.Counters(), direct)
+				return fmt.Sprintf("%s believes that %s has %s (alive: %v); counters %+v; it heard%s",
+					p.name, other.name, theirs.SharedGeneration, theirs.Alive, p.cluster.Counters(), direct)
 			}
 		}
 	}

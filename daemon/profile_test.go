@@ -13,7 +13,9 @@ import (
 func TestAProgramGivesProfilesOfItsWorker(t *testing.T) {
 	s := newProgramSite(t)
 	s.run("first")
-	for kind, part := range map[string]string{"cpu": "cpu", "heap": "inuse_space", "goroutine": "worker.Program.Main", "block": "delay", "mutex": "delay"} {
+	for kind, part := range map[string]string{
+		"cpu": "cpu", "heap": "inuse_space", "goroutine": "worker.Program.Main", "block": "delay", "mutex": "delay",
+	} {
 		p, err := s.client.Profile(t.Context(), api.ProfileRequest{Kind: kind, Seconds: 1})
 		if err != nil {
 			t.Fatal(err)

@@ -39,7 +39,8 @@ func setUp(p Program) error {
 	}
 	if p.Config != nil {
 		if len(p.Filters)+len(p.Checks)+len(p.Discover) > 0 {
-			return errors.New("a Program with Config has no configuration file that could refer to its Filters, Checks or Discover; put the functions into Config")
+			return errors.New("a Program with Config has no configuration file that could refer to its Filters, " +
+				"Checks or Discover; put the functions into Config")
 		}
 		if err := compile(p); err != nil {
 			return err

@@ -85,7 +85,9 @@ func testProgram(build string, backends []string) Program {
 		starts.Add(1)
 		return nil
 	}}
-	sizes := promauto.NewHistogram(prometheus.HistogramOpts{Name: "edge_sizes", Help: "Sizes of things.", Buckets: []float64{1, float64(2 * len(build))}})
+	sizes := promauto.NewHistogram(prometheus.HistogramOpts{
+		Name: "edge_sizes", Help: "Sizes of things.", Buckets: []float64{1, float64(2 * len(build))},
+	})
 	routes := []config.Route{
 		answer("/build", func(*l7.Session) any { return build }, slow),
 		answer("/starts", func(*l7.Session) any { return starts.Load() }, slow),
@@ -164,7 +166,8 @@ func (s programSite) binary(build string) string {
 }
 
 func (s programSite) program(build string, args ...string) *exec.Cmd {
-	c := s.command(append([]string{"-site", s.file(), "-bind", fmt.Sprint("127.0.0.1:", s.port), "-pool", strings.Join(s.pool, ",")}, args...)...)
+	c := s.command(append([]string{"-site", s.file(), "-bind", fmt.Sprint("127.0.0.1:", s.port), "-pool", strings.Join(s.pool, ",")},
+		args...)...)
 	c.Path, c.Dir, c.Env = s.binary(build), s.dir, append(c.Env, "EDGE_TOKEN=secret", "EDGE_MORE="+s.more)
 	return c
 }

@@ -189,7 +189,8 @@ cluster: { name: rack, bind: "10.77.0.%[2]d:7946", join: ["10.77.0.1:7946"], key
 	if i == 0 {
 		text += r.objects(1)
 	}
-	if err := errors.Join(os.WriteFile(h.file(), []byte(text), 0o600), os.WriteFile(filepath.Join(dir, "key"), []byte(key.String()+"\n"), 0o600)); err != nil {
+	if err := errors.Join(os.WriteFile(h.file(), []byte(text), 0o600),
+		os.WriteFile(filepath.Join(dir, "key"), []byte(key.String()+"\n"), 0o600)); err != nil {
 		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { h.killSupervisors(); h.killWorkers() })
@@ -199,7 +200,8 @@ cluster: { name: rack, bind: "10.77.0.%[2]d:7946", join: ["10.77.0.1:7946"], key
 // objects returns a document with a number that identifies it.
 func (r *rack) objects(number int) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "listeners:\n  web: { bind: \":8080\" }\nroutes:\n  - match: { path: /which }\n    respond: { status: 200, body: \"%d\" }\n  - pool: app\npools:\n  app:\n", number)
+	fmt.Fprintf(&b,
+		"listeners:\n  web: { bind: \":8080\" }\nroutes:\n  - match: { path: /which }\n    respond: { status: 200, body: \"%d\" }\n  - pool: app\npools:\n  app:\n", number)
 	b.WriteString("    check: { http: /, interval: 500ms, timeout: 10s, rise: 2, fall: 3 }\n    backends:\n")
 	for _, a := range r.backends {
 		fmt.Fprintf(&b, "      - %q\n", a)

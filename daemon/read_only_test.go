@@ -37,7 +37,9 @@ func (s *site) read(network, address, path string) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
-	c := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	c := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(
+		ctx context.Context, _, _ string,
+	) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}}}
 	r, err := http.NewRequestWithContext(ctx, "GET", "http://localhost"+path, nil)
@@ -73,7 +75,8 @@ func TestReadOnlySurfacesAndTheLogShowNoSecret(t *testing.T) {
 	s.configure(`  - { match: { header: { x-origin-token: s3cr3t-1 }, query: { key: s3cr3t-2 } }, pool: app, filters: [ headers: { request: { set: { authorization: "Bearer s3cr3t-3" } } } ] }`)
 	s.show(page, "")
 	text, _ := os.ReadFile(s.file())
-	text = []byte(strings.Replace(string(text), "pools:\n  app: {", "pools:\n  app: { check: { http: \"/ready?token=s3cr3t-4\", body: s3cr3t-5 },", 1))
+	text = []byte(strings.Replace(string(text), "pools:\n  app: {",
+		"pools:\n  app: { check: { http: \"/ready?token=s3cr3t-4\", body: s3cr3t-5 },", 1))
 	if err := os.WriteFile(s.file(), text, 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -81,8 +84,10 @@ func TestReadOnlySurfacesAndTheLogShowNoSecret(t *testing.T) {
 	socket := filepath.Join(s.dir, "run", "ro.sock")
 	surfaces := func(when string) (all string) {
 		t.Helper()
-		for _, at := range [][3]string{{"tcp", page, "/metrics"}, {"tcp", page, "/dashboard/stream"}, {"unix", socket, "/v1/status"}, {"unix", socket, "/v1/routes"},
-			{"unix", socket, "/v1/events"}, {"unix", socket, "/v1/pools"}, {"unix", socket, "/v1/backends"}, {"unix", socket, "/v1/config/history"}} {
+		for _, at := range [][3]string{{"tcp", page, "/metrics"}, {"tcp", page, "/dashboard/stream"},
+			{"unix", socket, "/v1/status"}, {"unix", socket, "/v1/routes"},
+			{"unix", socket, "/v1/events"}, {"unix", socket, "/v1/pools"}, {"unix", socket, "/v1/backends"},
+			{"unix", socket, "/v1/config/history"}} {
 			got := s.read(at[0], at[1], at[2])
 			if i := strings.Index(got, secret); i >= 0 {
 				t.Errorf("%s, %s shows %q", when, at[2], got[max(0, i-80):min(len(got), i+20)])

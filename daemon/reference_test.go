@@ -158,7 +158,9 @@ func (r *reference) sections() []*section {
 		}
 		s := byPrefix[prefix]
 		if s == nil {
-			s = &section{prefix: prefix, head: byPath[strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(prefix, "."), ".NAME"), "[]")]}
+			s = &section{
+				prefix: prefix, head: byPath[strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(prefix, "."), ".NAME"), "[]")],
+			}
 			byPrefix[prefix] = s
 			out = append(out, s)
 		}
@@ -215,7 +217,8 @@ func referencePage(r *reference) string {
 			if w.example != "" {
 				text += " Example: `" + w.example + "`"
 			}
-			fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n", strings.TrimPrefix(w.path, s.prefix), w.kind, w.preset, strings.ReplaceAll(text, "|", "\\|"))
+			fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n",
+				strings.TrimPrefix(w.path, s.prefix), w.kind, w.preset, strings.ReplaceAll(text, "|", "\\|"))
 		}
 	}
 	return page.String()

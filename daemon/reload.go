@@ -109,7 +109,9 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 		return api.ChangeResult{}, err
 	}
 	d.log.Info("the reload needs new processes", "keys", strings.Join(done.Upgrade, ", "), "by", a.By)
-	d.replaceBy(&successor{program: program, reload: &pendingReload{Request: a.Request, By: a.By, Force: a.Force, Back: d.node.Config().SavedGeneration()}})
+	d.replaceBy(&successor{
+		program: program, reload: &pendingReload{Request: a.Request, By: a.By, Force: a.Force, Back: d.node.Config().SavedGeneration()},
+	})
 	return done, nil
 }
 
@@ -153,6 +155,7 @@ func (h *handover) reloadError() error {
 	if h.Failure == "" {
 		return nil
 	}
-	return &node.Error{Kind: node.Rejected, Text: "new processes cannot run with the file, so the previous settings stay in use: " + h.Failure,
+	return &node.Error{Kind: node.Rejected,
+		Text: "new processes cannot run with the file, so the previous settings stay in use: " + h.Failure,
 		Hint: "correct the file"}
 }

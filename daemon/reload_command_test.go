@@ -52,7 +52,8 @@ func TestReloadWaitsForTheVerdict(t *testing.T) {
 		says     string
 	}{
 		{`mode: "off"`, `mode: "off", pins: /sys/fs/bpf/other`, exitConfig, "fastpath.pins cannot change while lbd runs"},
-		{"\nlog:", "\nadmin: { socket: " + s.dir + "/other.sock }\nlog:", exitError, "restart it if node.run_dir or admin.socket has changed"},
+		{"\nlog:", "\nadmin: { socket: " + s.dir +
+			"/other.sock }\nlog:", exitError, "restart it if node.run_dir or admin.socket has changed"},
 	} {
 		s.configure("")
 		s.replaceInFile(change.old, change.new)
@@ -169,7 +170,8 @@ func TestAfterAnAdoptionAReloadFailsWhileTheFileHasOtherObjects(t *testing.T) {
 	s.configure(`  - { match: { path: /which }, respond: { status: 200, body: s3cret } }`)
 	s.replaceInFile("timeout: 5s", "timeout: 6s")
 	if code, text := s.reload(); code != exitConfig || strings.Contains(text, "s3cret") ||
-		!strings.Contains(text, "differs from the shared configuration in routes.1") || !strings.Contains(text, "lbctl config apply -f "+s.file()) {
+		!strings.Contains(text, "differs from the shared configuration in routes.1") ||
+		!strings.Contains(text, "lbctl config apply -f "+s.file()) {
 		t.Errorf("exit %d, %s", code, text)
 	}
 	if out := s.ctl(10, "config", "diff", "-f", s.file()); !strings.Contains(out, "routes.1") || !strings.Contains(out, "drain.timeout") {
@@ -205,11 +207,13 @@ func TestValidateCanRunWithoutTheSecrets(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.clusterWithoutKeyFile()
-	s.replaceInFile("listeners:\n", "listeners:\n  tls: { bind: \":443\", protocol: https, tls: { certificates: [{ cert: shop.pem, key: shop.key }] } }\n")
+	s.replaceInFile("listeners:\n",
+		"listeners:\n  tls: { bind: \":443\", protocol: https, tls: { certificates: [{ cert: shop.pem, key: shop.key }] } }\n")
 	if code, text := s.lbd("validate"); code != exitConfig {
 		t.Errorf("exit %d, %s", code, text)
 	}
-	if code, text := s.lbd("validate", "--skip-missing"); code != 0 || !strings.Contains(text, "not checked, because they are missing: /nowhere/cluster.key, shop.key, shop.pem") {
+	if code, text := s.lbd("validate", "--skip-missing"); code != 0 ||
+		!strings.Contains(text, "not checked, because they are missing: /nowhere/cluster.key, shop.key, shop.pem") {
 		t.Errorf("exit %d, %s", code, text)
 	}
 	s.replaceInFile("routes:\n", "routes:\n  - { pool: app, filters: [basic_auth: { file: lbd.yaml }] }\n")

@@ -90,7 +90,8 @@ func TestReloadsUnderLoadLeaveNothingBehind(t *testing.T) {
 	if l.failed.Load() > 0 {
 		t.Errorf("%d of %d requests failed; the first: %v", l.failed.Load(), l.sent.Load(), l.first)
 	}
-	t.Logf("%d reloads, %v each; goroutines %d, then %d; %d requests, %d failed", *reloads, (took / time.Duration(*reloads)).Round(time.Microsecond), goroutines, s.goroutines(), l.sent.Load(), l.failed.Load())
+	t.Logf("%d reloads, %v each; goroutines %d, then %d; %d requests, %d failed",
+		*reloads, (took / time.Duration(*reloads)).Round(time.Microsecond), goroutines, s.goroutines(), l.sent.Load(), l.failed.Load())
 }
 
 // goroutines is how many the supervisor and its workers have.
@@ -167,7 +168,8 @@ func TestALargeDocumentIsAppliedBesideRequests(t *testing.T) {
 	again := time.Since(began)
 	close(stop)
 	w := <-worst
-	t.Logf("applied in %v, changed in %v; the longest request took %v, %v before", took.Round(time.Millisecond), again.Round(time.Millisecond), w[1].Round(time.Microsecond), w[0].Round(time.Microsecond))
+	t.Logf("applied in %v, changed in %v; the longest request took %v, %v before",
+		took.Round(time.Millisecond), again.Round(time.Millisecond), w[1].Round(time.Microsecond), w[0].Round(time.Microsecond))
 	if w[1] > 5*time.Second {
 		t.Errorf("a request waited %v", w[1])
 	}

@@ -98,6 +98,7 @@ func TestARestartBySystemdKeepsTheSessionsWithRouters(t *testing.T) {
 		sent = sent[m.Header.Len:]
 	}
 	if keepAlives < 5 || len(r.sessions) > 0 {
-		t.Errorf("%d keepalives on the first connection, want one at its begin and two for each restart; %d other connections", keepAlives, len(r.sessions))
+		t.Errorf("%d keepalives on the first connection, want one at its begin and two for each restart; %d other connections",
+			keepAlives, len(r.sessions))
 	}
 }

@@ -40,7 +40,9 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "-site" {
 		mainOfProgram()
 	}
-	if len(os.Args) > 1 && slices.Contains([]string{"run", "worker", "preflight", "guard", "validate", "reload", "version", "detach", "agent", "bogus"}, os.Args[1]) {
+	if len(os.Args) > 1 &&
+		slices.Contains([]string{"run", "worker", "preflight", "guard", "validate", "reload", "version", "detach", "agent", "bogus"},
+			os.Args[1]) {
 		failSyncs()
 		skewClock()
 		Main(Program{Filters: offered(), Processes: 2, ClearEnv: true})
@@ -224,7 +226,9 @@ func (s *site) ready() bool {
 }
 
 func (s *site) admin() *http.Client {
-	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(
+		ctx context.Context, _, _ string,
+	) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", s.socket())
 	}}}
 }
@@ -571,7 +575,8 @@ func TestABusyPortIsNamedAndNothingIsLeftBehind(t *testing.T) {
 	var out bytes.Buffer
 	c.Stderr = &out
 	c.Run()
-	if c.ProcessState.ExitCode() != exitError || !strings.Contains(out.String(), fmt.Sprintf("listener web: bind 127.0.0.1:%d: in use by", s.port)) {
+	if c.ProcessState.ExitCode() != exitError ||
+		!strings.Contains(out.String(), fmt.Sprintf("listener web: bind 127.0.0.1:%d: in use by", s.port)) {
 		t.Errorf("exit %d, it says %s", c.ProcessState.ExitCode(), out.String())
 	}
 	if left, _ := filepath.Glob(filepath.Join(s.dir, "run", "*.sock")); len(left) > 0 {
@@ -633,7 +638,8 @@ func TestExitCodes(t *testing.T) {
 		cmd.Stdout, cmd.Stderr = &out, &out
 		cmd.Run()
 		if cmd.ProcessState.ExitCode() != c.code || !strings.Contains(out.String(), c.says) {
-			t.Errorf("lbd %s: exit %d, says %s; want %d and %q", strings.Join(c.args, " "), cmd.ProcessState.ExitCode(), out.String(), c.code, c.says)
+			t.Errorf("lbd %s: exit %d, says %s; want %d and %q",
+				strings.Join(c.args, " "), cmd.ProcessState.ExitCode(), out.String(), c.code, c.says)
 		}
 	}
 	service := s.command("run", "-c", bad)
@@ -680,7 +686,8 @@ func TestMalformedRequestsOfAllWorkersAreShown(t *testing.T) {
 	if err != nil || len(all) != 1 {
 		t.Fatalf("got %d, %v", len(all), err)
 	}
-	if r := all[0]; r.Count != 8 || r.Listener != "web" || r.Status != 400 || r.Head.String() != `"GET /x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"` {
+	if r := all[0]; r.Count != 8 || r.Listener != "web" || r.Status != 400 ||
+		r.Head.String() != `"GET /x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"` {
 		t.Errorf("got %#v", r)
 	}
 }

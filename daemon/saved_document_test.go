@@ -35,7 +35,8 @@ func TestAnInvalidSavedDocumentIsNotBlamedOnTheFile(t *testing.T) {
 
 func TestAMissingFileOfTheSavedDocumentIsNotBlamedOnTheVersion(t *testing.T) {
 	c, err := config.ParseWith(nil, []byte(`listeners: { web: { bind: ":80" } }
-routes: [{ match: { client: { file: /etc/lbd/offices } }, respond: { status: 200 } }]`), config.Options{Objects: "the shared configuration"})
+routes: [{ match: { client: { file: /etc/lbd/offices } }, respond: { status: 200 } }]`),
+		config.Options{Objects: "the shared configuration"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -72,7 +72,9 @@ func TestADeadUDPServerLosesItsTraffic(t *testing.T) {
 			text := strings.Repeat("odd", 111)
 			check = fmt.Sprintf("check: { udp: true, send: %s, receive: %[1]s, interval: 500ms },", text)
 		}
-		backends := map[string]string{"four": `"10.0.2.2:7", "10.0.3.2:7"`, "six": `"[fd00:2::2]:7", "[fd00:3::2]:7"`, "near": `"10.9.0.2:7", "10.9.1.2:7"`}
+		backends := map[string]string{
+			"four": `"10.0.2.2:7", "10.0.3.2:7"`, "six": `"[fd00:2::2]:7", "[fd00:3::2]:7"`, "near": `"10.9.0.2:7", "10.9.1.2:7"`,
+		}
 		fmt.Fprintf(&pools, "  %s: { %s backends: [%s] }\n", s.name, check, backends[s.pool])
 		s.pool = s.name
 		udp = append(udp, s)
@@ -93,7 +95,8 @@ func TestADeadUDPServerLosesItsTraffic(t *testing.T) {
 	for _, s := range udp {
 		f.until(s.name+" avoids the backend", func() bool { return f.servedOnlyBy(s, f.backends[0].Name) })
 	}
-	if got := fmt.Sprint(f.edgeStatus().Problems); strings.Contains(got, "10.0.2.2") || strings.Contains(got, "fd00:2::2") || strings.Contains(got, "10.9.0.2") {
+	if got := fmt.Sprint(f.edgeStatus().Problems); strings.Contains(got, "10.0.2.2") ||
+		strings.Contains(got, "fd00:2::2") || strings.Contains(got, "10.9.0.2") {
 		t.Errorf("the living servers have problems: %s", got)
 	}
 }

@@ -72,7 +72,9 @@ func newFieldWithoutBackends(t *testing.T) *field {
 		t.Skip("making network namespaces needs root")
 	}
 	testenv.NeedPrograms(t, "nsenter")
-	f := &field{site: newSite(t), sockets: map[string][]net.PacketConn{}, net: l4test.New(fmt.Sprintf("svc%d-%d", os.Getpid(), fields.Add(1)))}
+	f := &field{
+		site: newSite(t), sockets: map[string][]net.PacketConn{}, net: l4test.New(fmt.Sprintf("svc%d-%d", os.Getpid(), fields.Add(1))),
+	}
 	t.Cleanup(func() { f.check(f.net.Close()) })
 	f.check(f.net.BPFFS(f.dir + "/bpf"))
 	f.client, f.router, f.edge = f.namespace("client"), f.namespace("router"), f.namespace("edge")
@@ -100,10 +102,12 @@ func (f *field) namespace(name string) *l4test.Namespace {
 // join connects a host to the router by network i.
 func (f *field) join(name string, ns *l4test.Namespace, i, mtu int) {
 	address := func(format string) []netip.Prefix {
-		return []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("10.0.%d."+format+"/24", i)), netip.MustParsePrefix(fmt.Sprintf("fd00:%d::"+format+"/64", i))}
+		return []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("10.0.%d."+format+"/24", i)),
+			netip.MustParsePrefix(fmt.Sprintf("fd00:%d::"+format+"/64", i))}
 	}
 	near := address("1")
-	f.check(f.net.Connect(l4test.End{In: f.router, Name: name, Address: near}, l4test.End{In: ns, Name: "eth0", Address: address("2")}, mtu))
+	f.check(f.net.Connect(l4test.End{In: f.router, Name: name, Address: near},
+		l4test.End{In: ns, Name: "eth0", Address: address("2")}, mtu))
 	f.check(ns.Route(netip.MustParsePrefix("0.0.0.0/0"), near[0].Addr()))
 	f.check(ns.Route(netip.MustParsePrefix("::/0"), near[1].Addr()))
 }
@@ -206,7 +210,8 @@ pools:
 services:
 `, f.dir, port)
 	for _, s := range services {
-		fmt.Fprintf(&text, "  %s: { bind: %q, protocol: %s, forward: %s, pool: %s }\n", s.name, net.JoinHostPort(s.vip, "7"), s.protocol, s.forward, s.pool)
+		fmt.Fprintf(&text, "  %s: { bind: %q, protocol: %s, forward: %s, pool: %s }\n",
+			s.name, net.JoinHostPort(s.vip, "7"), s.protocol, s.forward, s.pool)
 	}
 	f.check(os.WriteFile(f.file(), []byte(text.String()), 0o644))
 }

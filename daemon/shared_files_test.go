@@ -66,7 +66,11 @@ func (s *certbotRack) renew(name string) {
 
 // get returns the name in the certificate of a node and its response, or the error.
 func (s *certbotRack) get(node int, path string) string {
-	c := http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: s.hub.dial, DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	c := http.Client{
+		Timeout: time.Minute, Transport: &http.Transport{
+			DialContext: s.hub.dial, DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
+		},
+	}
 	res, err := c.Get(fmt.Sprintf("https://10.77.0.%d:8443%s", node+1, path))
 	if err != nil {
 		return "error: " + err.Error()
@@ -118,7 +122,8 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	// Each node has its own file.
 	one.until("the status names the difference", func() bool {
 		_, out := one.tryCtl("status")
-		return strings.Contains(out, "the configuration of edge-2 differs from that of this node in ") && strings.Contains(out, "listeners.tls")
+		return strings.Contains(out, "the configuration of edge-2 differs from that of this node in ") &&
+			strings.Contains(out, "listeners.tls")
 	})
 	two.replaceInFile("routes:", "rutes:")
 	two.ctl(3, "config", "reload")
@@ -168,7 +173,8 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 
 	// A new node needs only the newest key of the cluster.
 	newer := cluster.NewKey()
-	for _, change := range []admin.KeyChange{{Action: "add", Key: newer.String()}, {Action: "use", Key: newer.Name()}, {Action: "remove", Key: key.Name()}} {
+	for _, change := range []admin.KeyChange{{Action: "add", Key: newer.String()}, {Action: "use", Key: newer.Name()},
+		{Action: "remove", Key: key.Name()}} {
 		for _, h := range r.hosts {
 			h.until(change.Action+" on "+h.name, func() bool { return h.api().ChangeKey(t.Context(), change, api.ChangeOptions{}) == nil })
 		}
@@ -189,7 +195,8 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	taken.Close()
 	three.until("edge-3 returns", three.ready)
 
-	printed += one.ctl(0, "config", "show") + one.ctl(0, "config", "history", "-o", "json") + one.ctl(0, "cert", "list", "-o", "json") + one.ctl(0, "events", "-o", "json")
+	printed += one.ctl(0, "config", "show") + one.ctl(0, "config", "history", "-o", "json") +
+		one.ctl(0, "cert", "list", "-o", "json") + one.ctl(0, "events", "-o", "json")
 	s.wantNoKey("the output of lbctl", []byte(printed))
 	for _, h := range r.hosts {
 		s.wantNoKey("the log of "+h.name, []byte(h.out.String()))

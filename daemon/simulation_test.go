@@ -106,7 +106,8 @@ func simulate(t *testing.T, n int, fastpath bool) {
 	time.Sleep(20 * time.Second)
 	created = s.epochs() - created
 	perInterval := float64(s.probes.Load()-probes) / simulatedBackends / (time.Since(began).Seconds() / 2)
-	t.Logf("%d nodes, %d slow: 1 death made %d epochs after %v; each backend got %.1f probes per interval", n, n/10, created, removed, perInterval)
+	t.Logf("%d nodes, %d slow: 1 death made %d epochs after %v; each backend got %.1f probes per interval",
+		n, n/10, created, removed, perInterval)
 	if created != 1 {
 		t.Errorf("want 1 epoch")
 	}
@@ -169,7 +170,9 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	s.must(os.WriteFile(file, []byte(text), 0o644))
 	loaded, err := node.Load(node.Origin{File: file})
 	s.must(err)
-	one := &simulatedNode{port: s.fabric.Plug(at), workers: &modelWorkers{changed: make(chan struct{}, 1), banReports: make(chan stats.BanReport)}}
+	one := &simulatedNode{
+		port: s.fabric.Plug(at), workers: &modelWorkers{changed: make(chan struct{}, 1), banReports: make(chan stats.BanReport)},
+	}
 	one.workers.slots.Store(2)
 	one.cluster, err = cluster.Open(cluster.Options{
 		Name: "simulated", Self: steering.Member{Name: name, Address: at.Addr(), Weight: 2}, Bind: at, Keys: []cluster.Key{{1}},
@@ -183,7 +186,8 @@ func (s *simulation) start(dir string, i int) *simulatedNode {
 	})
 	s.must(err)
 	d := &daemon{config: loaded.Config(), cluster: one.cluster, log: log, monitor: health.New(health.Options{Dial: s.dial})}
-	n, err := node.New(node.Options{State: loaded, Supervisor: one.workers, Monitor: modelMonitor{d.monitor}, Cluster: one.cluster, Log: log, BanReports: one.workers.banReports,
+	n, err := node.New(node.Options{State: loaded, Supervisor: one.workers, Monitor: modelMonitor{d.monitor},
+		Cluster: one.cluster, Log: log, BanReports: one.workers.banReports,
 		Addresses: func() ([]netip.Addr, error) { return []netip.Addr{at.Addr()}, nil }})
 	s.must(err)
 	ctx, cancel := context.WithCancel(s.ctx)
@@ -280,7 +284,9 @@ func (s *simulation) change(weight int32) (delays []time.Duration) {
 
 // ban lets a worker report a client, and returns when the last node bans it. Only gossip carries such a ban.
 func (s *simulation) ban() time.Duration {
-	s.nodes[len(s.nodes)/2].workers.banReports <- stats.BanReport{Offenders: []stats.Offender{{Address: netip.MustParseAddr("203.0.113.9"), Rule: "logins"}}}
+	s.nodes[len(s.nodes)/2].workers.banReports <- stats.BanReport{
+		Offenders: []stats.Offender{{Address: netip.MustParseAddr("203.0.113.9"), Rule: "logins"}},
+	}
 	return slices.Max(s.arrivals(func(one *simulatedNode) bool { return one.workers.banned.Load() == 1 }))
 }
 
@@ -333,7 +339,9 @@ func (w *modelWorkers) Events() <-chan lb.Event                      { return ni
 
 func (w *modelWorkers) Sockets() []steering.SteeredBind {
 	n := int(w.slots.Load())
-	return []steering.SteeredBind{{Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: make([]int, n), Live: slices.Repeat([]bool{true}, n)}}
+	return []steering.SteeredBind{{
+		Bind: netip.MustParseAddrPort("192.0.2.10:80"), Sockets: make([]int, n), Live: slices.Repeat([]bool{true}, n),
+	}}
 }
 
 type modelMonitor struct{ *health.Monitor }

@@ -197,7 +197,8 @@ func TestARestartBySystemdDropsNothingAndAStopEndsAll(t *testing.T) {
 	}
 	s.until("other workers serve", func() bool {
 		now := s.workers()
-		return len(now) == 2 && now[0].State == "ready" && now[1].State == "ready" && now[0].Adopted && !slices.Contains(before, now[0].PID) && !slices.Contains(before, now[1].PID)
+		return len(now) == 2 && now[0].State == "ready" && now[1].State == "ready" && now[0].Adopted &&
+			!slices.Contains(before, now[0].PID) && !slices.Contains(before, now[1].PID)
 	})
 	if got := cacheMemory(t, s.pids()[0]); got != cache {
 		t.Errorf("the workers have the cache memory %d after the restarts, and had %d", got, cache)

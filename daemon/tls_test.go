@@ -84,7 +84,9 @@ func TestSessionsAreResumedAtAnyWorkerOfAnyLife(t *testing.T) {
 		t.Log("the hour may change; tickets of the previous hour stay valid")
 	}
 	for name, version := range map[string]uint16{"TLS 1.2": tls.VersionTLS12, "TLS 1.3": tls.VersionTLS13} {
-		config := &tls.Config{InsecureSkipVerify: true, ServerName: "a.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
+		config := &tls.Config{
+			InsecureSkipVerify: true, ServerName: "a.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1),
+		}
 		if s.handshake(config).DidResume {
 			t.Errorf("%s: the first session is resumed", name)
 		}
@@ -138,7 +140,10 @@ func TestSessionsAreResumedAtAnyNodeOfACluster(t *testing.T) {
 	}
 	one, two, stranger := node("a1"), node("a1"), node("b2")
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		config := &tls.Config{ServerName: "a.example", InsecureSkipVerify: true, MinVersion: version, MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
+		config := &tls.Config{
+			ServerName: "a.example", InsecureSkipVerify: true, MinVersion: version, MaxVersion: version,
+			ClientSessionCache: tls.NewLRUClientSessionCache(1),
+		}
 		if one.handshake(config).DidResume {
 			t.Fatal("resumed without a ticket")
 		}
@@ -184,8 +189,10 @@ func TestCertificatesAreRenewedUnderLoad(t *testing.T) {
 
 	ctl := admin.Dial(s.socket())
 	shown, err := ctl.Certificates(t.Context())
-	if err != nil || len(shown) != 1 || shown[0].Listener != "web" || !shown[0].Default || !slices.Equal(shown[0].Names, []string{"a.example"}) ||
-		!strings.HasSuffix(shown[0].File, "a.pem") || shown[0].Serial != fmt.Sprintf("%x", serialNumber(t, before)) || time.Until(shown[0].NotAfter) < 900*time.Hour {
+	if err != nil || len(shown) != 1 || shown[0].Listener != "web" || !shown[0].Default ||
+		!slices.Equal(shown[0].Names, []string{"a.example"}) ||
+		!strings.HasSuffix(shown[0].File, "a.pem") || shown[0].Serial != fmt.Sprintf("%x", serialNumber(t, before)) ||
+		time.Until(shown[0].NotAfter) < 900*time.Hour {
 		t.Errorf("the certificates that are shown: %+v, %v", shown, err)
 	}
 	pids := s.pids()
@@ -214,7 +221,8 @@ func TestADirectoryOfCertificatesIsFollowed(t *testing.T) {
 	s := newSite(t)
 	s.secure()
 	text, _ := os.ReadFile(s.file())
-	os.WriteFile(s.file(), bytes.Replace(text, []byte("{ cert: a.pem, key: a.key }"), []byte("{ cert: a.both }, { directory: certs }"), 1), 0o644)
+	os.WriteFile(s.file(),
+		bytes.Replace(text, []byte("{ cert: a.pem, key: a.key }"), []byte("{ cert: a.both }, { directory: certs }"), 1), 0o644)
 	os.Mkdir(filepath.Join(s.dir, "certs"), 0o700)
 	write := func(name string, texts ...[]byte) {
 		os.WriteFile(filepath.Join(s.dir, "certs", name), slices.Concat(texts...), 0o600)
@@ -225,7 +233,8 @@ func TestADirectoryOfCertificatesIsFollowed(t *testing.T) {
 			return s.handshake(&tls.Config{InsecureSkipVerify: true, ServerName: name}).PeerCertificates[0].DNSNames[0] == want
 		})
 	}
-	b, c, d := certtest.SelfSigned(time.Hour, "b.example"), certtest.SelfSigned(time.Hour, "c.example"), certtest.SelfSigned(time.Hour, "d.example")
+	b, c, d := certtest.SelfSigned(time.Hour, "b.example"), certtest.SelfSigned(time.Hour,
+		"c.example"), certtest.SelfSigned(time.Hour, "d.example")
 	write("b.pem", b.Key, b.Cert)
 	s.start()
 	await("b.example", "b.example")
@@ -234,7 +243,9 @@ func TestADirectoryOfCertificatesIsFollowed(t *testing.T) {
 	write("c.key", c.Key)
 	write("d.pem", d.Cert, d.Key)
 	await("d.example", "d.example")
-	s.until("the cut file is reported", func() bool { return strings.Contains(s.out.String(), "certs/c.crt holds no complete certificate") })
+	s.until("the cut file is reported", func() bool {
+		return strings.Contains(s.out.String(), "certs/c.crt holds no complete certificate")
+	})
 	write("c.crt", c.Cert) // the directory stays unchanged
 	await("c.example", "c.example")
 	os.Remove(filepath.Join(s.dir, "certs", "b.pem"))

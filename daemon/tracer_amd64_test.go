@@ -232,11 +232,15 @@ func (l *traced) call(tid int) error {
 
 // About which file a call is: one that it names, or one that is open.
 var (
-	namedBy = map[uint64]string{unix.SYS_OPENAT: "openat", unix.SYS_NEWFSTATAT: "fstatat", unix.SYS_RENAMEAT: "renameat", unix.SYS_RENAMEAT2: "renameat2",
-		unix.SYS_UNLINKAT: "unlinkat", unix.SYS_MKDIRAT: "mkdirat", unix.SYS_FCHMODAT: "fchmodat", unix.SYS_FCHOWNAT: "fchownat", unix.SYS_LINKAT: "linkat"}
-	openAs = map[uint64]string{unix.SYS_READ: "read", unix.SYS_WRITE: "write", unix.SYS_PREAD64: "pread", unix.SYS_PWRITE64: "pwrite", unix.SYS_FSYNC: "fsync",
-		unix.SYS_FDATASYNC: "fdatasync", unix.SYS_CLOSE: "close", unix.SYS_FSTAT: "fstat", unix.SYS_FTRUNCATE: "ftruncate", unix.SYS_GETDENTS64: "getdents",
-		unix.SYS_LSEEK: "lseek", unix.SYS_FCHMOD: "fchmod", unix.SYS_FCHOWN: "fchown", unix.SYS_FALLOCATE: "fallocate"}
+	namedBy = map[uint64]string{unix.SYS_OPENAT: "openat", unix.SYS_NEWFSTATAT: "fstatat", unix.SYS_RENAMEAT: "renameat",
+		unix.SYS_RENAMEAT2: "renameat2",
+		unix.SYS_UNLINKAT:  "unlinkat", unix.SYS_MKDIRAT: "mkdirat", unix.SYS_FCHMODAT: "fchmodat",
+		unix.SYS_FCHOWNAT: "fchownat", unix.SYS_LINKAT: "linkat"}
+	openAs = map[uint64]string{unix.SYS_READ: "read", unix.SYS_WRITE: "write", unix.SYS_PREAD64: "pread",
+		unix.SYS_PWRITE64: "pwrite", unix.SYS_FSYNC: "fsync",
+		unix.SYS_FDATASYNC: "fdatasync", unix.SYS_CLOSE: "close", unix.SYS_FSTAT: "fstat", unix.SYS_FTRUNCATE: "ftruncate",
+		unix.SYS_GETDENTS64: "getdents",
+		unix.SYS_LSEEK:      "lseek", unix.SYS_FCHMOD: "fchmod", unix.SYS_FCHOWN: "fchown", unix.SYS_FALLOCATE: "fallocate"}
 )
 
 func (l *traced) about(tid int, r *unix.PtraceRegs) (name, file string) {

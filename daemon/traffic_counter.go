@@ -65,7 +65,9 @@ func (c *trafficCounter) takePools(loads []stats.BackendLoad) map[string]readine
 	totals, grown := map[string]readiness.PoolCounts{}, map[string]readiness.PoolCounts{}
 	for _, l := range loads {
 		t := totals[l.ID.Pool]
-		totals[l.ID.Pool] = readiness.PoolCounts{Reached: t.Reached + l.Connected + l.Latency.Total(), Unconnected: t.Unconnected + l.Unconnected}
+		totals[l.ID.Pool] = readiness.PoolCounts{
+			Reached: t.Reached + l.Connected + l.Latency.Total(), Unconnected: t.Unconnected + l.Unconnected,
+		}
 	}
 	for pool, t := range totals {
 		if b := c.pools[pool]; t != b && t.Reached >= b.Reached && t.Unconnected >= b.Unconnected {

@@ -52,7 +52,8 @@ func fixedSettings(c *config.Config) map[string]string {
 		return nil
 	}
 	return map[string]string{
-		"Node.Name": c.Node.Name, "Node.RunDir": c.Node.RunDir, "Node.DataDir": c.Node.DataDir, "Admin.Socket": c.Admin.Socket, "Fastpath.Pins": c.Fastpath.Pins,
+		"Node.Name": c.Node.Name, "Node.RunDir": c.Node.RunDir, "Node.DataDir": c.Node.DataDir,
+		"Admin.Socket": c.Admin.Socket, "Fastpath.Pins": c.Fastpath.Pins,
 	}
 }
 
@@ -83,7 +84,8 @@ func newPreflight() *cobra.Command {
 		}
 		fmt.Fprintln(c.OutOrStdout()) // ends any line that the program's main has printed
 		return json.NewEncoder(c.OutOrStdout()).Encode(preflightReply{
-			thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout, workerLaunch(), fixedSettings(config),
+			thisVersion(), handoverVersion, control.OldestProtocol, control.Protocol, proxy.CacheLayout,
+			workerLaunch(), fixedSettings(config),
 		})
 	}
 	return c
@@ -128,7 +130,8 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 		}
 	}
 	if reply.Cache != proxy.CacheLayout {
-		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in a different format", "version", reply.Version)
+		d.log.Warn("the cache is empty after the upgrade, because the new lbd stores responses in a different format",
+			"version", reply.Version)
 		d.supervisor.EmptyCache()
 	}
 	return nil
@@ -173,8 +176,14 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	}
 	if err != nil {
 		program.Close()
-		d.node.Note(lb.Event{Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name, Detail: fmt.Sprintf("%s cannot be used: %s", path, api.Public(err))})
-		return &node.Error{Kind: node.NotReady, Text: fmt.Sprintf("the upgrade failed and the old workers keep serving: %s cannot be used: %v", path, err), Err: err}
+		d.node.Note(lb.Event{
+			Time: time.Now(), Kind: "node.upgrade-failed", Subject: d.config.Node.Name,
+			Detail: fmt.Sprintf("%s cannot be used: %s", path, api.Public(err)),
+		})
+		return &node.Error{
+			Kind: node.NotReady,
+			Text: fmt.Sprintf("the upgrade failed and the old workers keep serving: %s cannot be used: %v", path, err), Err: err,
+		}
 	}
 	next := &successor{program: program, emptyCache: compiled != nil && reply.Cache != proxy.CacheLayout}
 	if err := d.upgradeWorkers(ctx, program, reply.Launch, a); err != nil {

@@ -186,7 +186,8 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 		n := &handover{
 			Version: handoverVersion, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir,
 			Admin: h.Admin, Socket: h.Socket, HTTP: h.HTTP, Address: h.Address, Old: h.Old, Guard: h.Guard, Watch: h.Watch,
-			Deploy: h.Deploy, Group: h.Group, Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions, Extra: h.Extra, Reload: h.Reload,
+			Deploy: h.Deploy, Group: h.Group, Signals: h.Signals, Failure: why.Error(), Sessions: h.Sessions,
+			Extra: h.Extra, Reload: h.Reload,
 		}
 		if h.terminating.Load() {
 			n.Signals = append(n.Signals, int(unix.SIGTERM))
@@ -230,7 +231,8 @@ func ignoreSignal(s syscall.Signal) (restore func()) {
 	type action struct{ handler, flags, restorer, mask uint64 } // the layout for rt_sigaction(2) on amd64 and arm64
 	swap := func(to action) (old action) {
 		// It fails only for an invalid signal or address.
-		_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&to)), uintptr(unsafe.Pointer(&old)), maskBytes, 0, 0)
+		_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&to)),
+			uintptr(unsafe.Pointer(&old)), maskBytes, 0, 0)
 		return old
 	}
 	old := swap(action{handler: sigIgn})
@@ -359,7 +361,8 @@ func (d *daemon) handOver(to *successor) error {
 	}
 	h := &handover{
 		Version: handoverVersion, From: thisVersion(), Path: d.binary, Tried: next.Name(), Boot: d.identity, RunDir: d.config.Node.RunDir,
-		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http, Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
+		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http,
+		Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
 		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
 		// The successor must load the BPF programs and parse both the file and the workers' configuration, and the
 		// workers must build it.
@@ -428,7 +431,9 @@ func (h *handover) startGuard() error {
 	}
 	// The descriptor numbers in g are those that the guard will see, starting at 3. The guard gets no listener, so that
 	// admin connections are refused while no supervisor is running.
-	g := &handover{Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardBinary}
+	g := &handover{
+		Version: h.Version, From: h.From, Path: h.Path, Tried: h.Tried, Boot: h.Boot, RunDir: h.RunDir, PID: os.Getpid(), Old: guardBinary,
+	}
 	g.Extra, g.Reload = h.Extra, h.Reload
 	program, err := unix.FcntlInt(uintptr(h.Old), unix.F_DUPFD_CLOEXEC, 10)
 	if err != nil {
@@ -444,7 +449,8 @@ func (h *handover) startGuard() error {
 		return err
 	}
 	c := &exec.Cmd{
-		Path: "/proc/self/exe", Args: slices.Concat(os.Args[:1], ownFlags, []string{"guard"}, os.Args[1:]), Stdout: os.Stdout, Stderr: os.Stderr,
+		Path: "/proc/self/exe", Args: slices.Concat(os.Args[:1], ownFlags, []string{"guard"}, os.Args[1:]),
+		Stdout: os.Stdout, Stderr: os.Stderr,
 		Env: append(os.Environ(), handoverEnv+"="+string(text)), ExtraFiles: files,
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}

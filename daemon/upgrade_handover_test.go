@@ -146,9 +146,11 @@ func TestABrokenProgramIsNotUpgradedTo(t *testing.T) {
 	}{
 		{"it is no program", "exit 1", "the new lbd does not start", ""},
 		{"it refuses the configuration", "[ $1 = preflight ] && { echo 'lbd.yaml:7: LB1103 no' >&2; exit 3; }", "LB1103", ""},
-		{"it speaks another version", `[ $1 = preflight ] && { echo '{"version":"9","handover":99,"control":99}'; exit 0; }`, "version 99 of the handover", ""},
+		{"it speaks another version", `[ $1 = preflight ] && { echo '{"version":"9","handover":99,"control":99}'; exit 0; }`,
+			"version 99 of the handover", ""},
 		{"its workers end at once", "[ $1 = worker ] && exit 1", "exited during its start", ""},
-		{"it meets an error after it took over", `case "$LBD_HANDOVER" in *\"failure\"*) ;; ?*) set -- run -c /nowhere;; esac`, "", "the old one continues"},
+		{"it meets an error after it took over",
+			`case "$LBD_HANDOVER" in *\"failure\"*) ;; ?*) set -- run -c /nowhere;; esac`, "", "the old one continues"},
 		{"it dies after it took over", "[ $1 = run ] && kill -9 $$", "", "it exited before it was ready"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

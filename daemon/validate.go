@@ -23,11 +23,13 @@ func newValidate() *cobra.Command {
 	c := &cobra.Command{
 		Use: "validate", Short: "Check a configuration file", Args: usage(cobra.NoArgs),
 		Long: "Check a configuration file without applying it, and print all errors. The exit code is 3 if there are any. " +
-			"Notes point out valid settings that are probably mistakes, such as routes that no request can reach, or requests that bypass a password; they do not change the exit code.",
+			"Notes point out valid settings that are probably mistakes, such as routes that no request can reach, " +
+			"or requests that bypass a password; they do not change the exit code.",
 	}
 	file := configFlag(c)
 	schema := c.Flags().Bool("schema", false, "print the JSON Schema of configuration files and exit")
-	skipMissing := c.Flags().Bool("skip-missing", false, "allow certificates, keys and other referenced files to be missing, as in a CI pipeline")
+	skipMissing := c.Flags().Bool("skip-missing", false,
+		"allow certificates, keys and other referenced files to be missing, as in a CI pipeline")
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		if *schema {
 			_, err := fmt.Fprintf(c.OutOrStdout(), "%s\n", config.Schema(stock.Check(filters)))
@@ -55,7 +57,9 @@ func newValidate() *cobra.Command {
 			fmt.Fprintln(c.ErrOrStderr(), located(notes))
 		}
 		if node.LooksTruncated(cfg) {
-			fmt.Fprintln(c.ErrOrStderr(), "note: the file has neither listeners nor services; a reload rejects it while some are running, unless it contains `listeners: {}`")
+			fmt.Fprintln(c.ErrOrStderr(),
+				"note: the file has neither listeners nor services; a reload rejects it while some are running, "+
+					"unless it contains `listeners: {}`")
 		}
 		return err
 	}

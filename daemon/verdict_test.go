@@ -70,7 +70,8 @@ func TestStatusAndMetricsNameABackendThatPassesItsCheckAndFailsRequests(t *testi
 	}
 	s.until("the status names route, backend and reason", func() bool {
 		s.request("a", "")
-		return s.hasProblem("route shop has errors", "status 502 at sick/"+backend, "lbctl why route shop", "backend sick/"+backend, "upstream_status")
+		return s.hasProblem("route shop has errors", "status 502 at sick/"+backend, "lbctl why route shop", "backend sick/"+
+			backend, "upstream_status")
 	})
 	page, labels := s.metricsPage(), fmt.Sprintf(`{backend=%q,pool="sick"`, backend)
 	for _, want := range []string{`lbd_problem{subject="route shop"} 1`, "lbd_backend_requests_total" + labels,
@@ -124,7 +125,8 @@ func TestStatusNamesAFullQueue(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
 	s := newSite(t)
-	s.serveWith("connections: { requests: 1, wait: 10ms }, ", func(http.ResponseWriter, *http.Request) { time.Sleep(100 * time.Millisecond) })
+	s.serveWith("connections: { requests: 1, wait: 10ms }, ",
+		func(http.ResponseWriter, *http.Request) { time.Sleep(100 * time.Millisecond) })
 	s.start()
 	s.until("the status names the pool", func() bool {
 		var clients sync.WaitGroup

@@ -36,7 +36,8 @@ func newProxy(s worker.Start) (worker.Server, error) {
 	slog.SetDefault(s.Log) // for package nethttp, and for the code of a program
 	spans := otlp.New(s.Log)
 	p, err := proxy.New(proxy.Options{
-		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache, Disks: s.Disks, Limits: s.Limits,
+		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,
+		Disks: s.Disks, Limits: s.Limits,
 		Span: spans.Add, Start: thisProgram.Start,
 	})
 	// These two collectors are costly, and /metrics already uses their metric names for the supervisor.

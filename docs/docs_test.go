@@ -179,7 +179,8 @@ func script(t *testing.T, page string) (text string, running []block) {
 		if b.until != "" {
 			fmt.Fprintf(&s, "await %s %s %s\n", b.place(), b.on, quote(b.until))
 		}
-		fmt.Fprintf(&s, "run %s %s %s %s <<'BLOCK'\n%sBLOCK\n", b.place(), b.on, quote(cmp.Or(b.stays, "wait")), cmp.Or(b.exit, "0"), b.commands())
+		fmt.Fprintf(&s, "run %s %s %s %s <<'BLOCK'\n%sBLOCK\n",
+			b.place(), b.on, quote(cmp.Or(b.stays, "wait")), cmp.Or(b.exit, "0"), b.commands())
 		running = append(running, b)
 	}
 	return s.String(), running
@@ -274,7 +275,8 @@ func runWorld(t *testing.T, script string) (passed, failures []string) {
 	repo, _ := filepath.Abs("..")
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
-	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private", "bash", "testdata/world")
+	c := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child",
+		"--mount-proc", "--propagation", "private", "bash", "testdata/world")
 	c.Env = append(os.Environ(), "LBD="+testenv.Binary(t, "lbd"), "LBCTL="+testenv.Binary(t, "lbctl"), "LAB="+built+"/lab",
 		"REPO="+repo, "WORK="+work)
 	if strings.Contains(script, "\ncluster\n") && strings.Contains(script, "config adopt") {

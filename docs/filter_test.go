@@ -27,7 +27,9 @@ func TestTheFilterOfTheGuideWorks(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	files := map[string]string{"package greet\n": "greet/greet.go", "package main\n": "main.go", "package greet_test\n": "greet/greet_test.go"}
+	files := map[string]string{
+		"package greet\n": "greet/greet.go", "package main\n": "main.go", "package greet_test\n": "greet/greet_test.go",
+	}
 	for _, b := range blocks(t, "../examples/README.md") {
 		for begin, file := range files {
 			if b.language == "go" && strings.HasPrefix(b.text, begin) {

@@ -17,7 +17,8 @@ func TestAFailedCheckShowsItsRequestAndSuggestsHostAndHeaders(t *testing.T) {
 			m.Update([]Target{target})
 			after(10 * time.Second)
 			r := m.Reports()[0]
-			if want := fmt.Sprintf("status %d, expected 200-299 (sent GET /healthz with Host a:1, authorization)", status); r.Detail() != want {
+			if want := fmt.Sprintf("status %d, expected 200-299 (sent GET /healthz with Host a:1, authorization)",
+				status); r.Detail() != want {
 				t.Errorf("got %q, want %q", r.Detail(), want)
 			}
 			if got := strings.Contains(r.Fix(), "`host:") && strings.Contains(r.Fix(), "`headers:"); got != suggests {

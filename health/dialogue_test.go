@@ -60,7 +60,8 @@ func TestABackendWithTheWrongRoleGoesDownAtItsFirstProbe(t *testing.T) {
 	m.Update([]Target{target})
 	due, _ := m.nextDue(time.Now().Add(time.Hour))
 	m.runProbe(t.Context(), due)
-	if r := m.Reports()[0]; r.Health != lb.Down || r.Reason != "redis: wrong role: replica, expected primary" || r.Last[0].Refusal != api.WrongRole {
+	if r := m.Reports()[0]; r.Health != lb.Down || r.Reason != "redis: wrong role: replica, expected primary" ||
+		r.Last[0].Refusal != api.WrongRole {
 		t.Errorf("the backend is %v: %+v", r.Health, r.Last)
 	}
 }

@@ -35,14 +35,17 @@ func TestACheckOfAnotherPortDoesNotUseTheTransportOfThePool(t *testing.T) {
 			t.Check.Port, t.Check.TLS, t.TLS = securePort, true, &tls.Config{RootCAs: x509.NewCertPool()}
 		}, "", "connect: tls: "},
 		{"another address", elsewhere, func(t *Target) { t.Check.Address = plainAt.Addr() }, "status 200", ""},
-		{"for a unix socket", "unix:/missing", func(t *Target) { t.Check.Address, t.Check.Port = plainAt.Addr(), plainPort }, "status 200", ""},
+		{"for a unix socket", "unix:/missing", func(t *Target) {
+			t.Check.Address, t.Check.Port = plainAt.Addr(), plainPort
+		}, "status 200", ""},
 		{"a closed port", plainAt.String(), func(t *Target) { t.Check.Port = 1 }, "", "connect: connection refused"},
 	})
 }
 
 func TestACheckSendsItsHeaders(t *testing.T) {
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if agents := r.Header.Values("User-Agent"); r.Header.Get("Authorization") != "Basic c2VjcmV0" || len(agents) != 1 || agents[0] != "own" {
+		if agents := r.Header.Values("User-Agent"); r.Header.Get("Authorization") != "Basic c2VjcmV0" ||
+			len(agents) != 1 || agents[0] != "own" {
 			w.WriteHeader(http.StatusUnauthorized)
 		}
 	}))

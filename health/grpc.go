@@ -13,7 +13,8 @@ import (
 // probeGRPC calls grpc.health.v1.Health/Check. The two messages have one field each, so
 // this package needs no protobuf library.
 func probeGRPC(conn net.Conn, t Target) (detail string, err error) {
-	fields := []h2.Field{{Name: "content-type", Value: "application/grpc"}, {Name: "te", Value: "trailers"}, {Name: "user-agent", Value: "lbd-check"}}
+	fields := []h2.Field{{Name: "content-type", Value: "application/grpc"}, {Name: "te", Value: "trailers"},
+		{Name: "user-agent", Value: "lbd-check"}}
 	res, err := roundTripHTTP2(conn, t, "POST", "/grpc.health.v1.Health/Check", fields, checkRequest(*t.Check.GRPC))
 	if err != nil {
 		return "", describeError("call", err, t.Check.Timeout)

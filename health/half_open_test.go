@@ -21,7 +21,8 @@ func TestTheServerSeesNoConnectionOfATCPCheck(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		_, failed := prober{}.probe(t.Context(), Target{ID: lb.BackendID{Address: l.Addr().String()}, Check: config.Check{TCP: true, Timeout: time.Minute}})
+		_, failed := prober{}.probe(t.Context(),
+			Target{ID: lb.BackendID{Address: l.Addr().String()}, Check: config.Check{TCP: true, Timeout: time.Minute}})
 		raw, err := l.SyscallConn()
 		if err := errors.Join(err, failed); err != nil {
 			t.Fatal(err)

@@ -43,14 +43,16 @@ func TestACheckFailsIfItsResponseIsMalformed(t *testing.T) {
 		{"complete", head + "Content-Length: 2\r\n\r\nok", "status 200", ""},
 		{"chunked", head + "Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "status 200", ""},
 		{"until the connection ends", head + "\r\nok", "status 200", ""},
-		{"after interim responses", "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 100 Continue\r\n\r\n" + head + "Content-Length: 0\r\n\r\n", "status 200", ""},
+		{"after interim responses", "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 100 Continue\r\n\r\n" + head +
+			"Content-Length: 0\r\n\r\n", "status 200", ""},
 		{"longer than a check reads", head + "Content-Length: 1000000\r\n\r\n" + strings.Repeat("x", 1_000_000), "status 200", ""},
 		{"a truncated body", head + "Content-Length: 20\r\n\r\nok", "", "read body: "},
 		{"a truncated chunk", head + "Transfer-Encoding: chunked\r\n\r\n20\r\nok", "", "read body: "},
 		{"an invalid chunk", head + "Transfer-Encoding: chunked\r\n\r\nok\r\n", "", "read body: "},
 		{"two lengths", head + "Content-Length: 2\r\nContent-Length: 3\r\n\r\nok", "", "read response: "},
 		{"a head over the limit", long, "", "read response: "},
-		{"a 101 without a request for it", "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n", "", "read response: "},
+		{"a 101 without a request for it", "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n",
+			"", "read response: "},
 		{"another protocol", "220 ready\r\n", "", "read response: "},
 		{"no response", "", "", "read response: the backend closed the connection early"},
 	} {

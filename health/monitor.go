@@ -280,7 +280,8 @@ func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target
 	var k key
 	for i := range targets {
 		want := &targets[i]
-		if i == 0 || want.isPath() || targets[i-1].isPath() || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) { // much faster than key
+		// much faster than key
+		if i == 0 || want.isPath() || targets[i-1].isPath() || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) {
 			k = want.key()
 		}
 		k.id = want.ID

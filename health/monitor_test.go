@@ -29,7 +29,9 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func check(path string) config.Check {
-	return config.Check{HTTP: path, Expect: config.Statuses{{From: 200, To: 299}}, Interval: 2 * time.Second, Timeout: time.Second, Rise: 2, Fall: 3}
+	return config.Check{
+		HTTP: path, Expect: config.Statuses{{From: 200, To: 299}}, Interval: 2 * time.Second, Timeout: time.Second, Rise: 2, Fall: 3,
+	}
 }
 
 func testTarget(address string) Target {

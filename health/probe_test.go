@@ -66,7 +66,9 @@ func TestProbesOverRealSockets(t *testing.T) {
 		{"http over tls", secure.Listener.Addr().String(), func(t *Target) { t.TLS = &tls.Config{RootCAs: roots} }, "status 200", ""},
 		{"an untrusted certificate", secure.Listener.Addr().String(), func(t *Target) { t.TLS = &tls.Config{} }, "", "connect: tls: "},
 		{"http to a tls port", secure.Listener.Addr().String(), nil, "", "status 400, expected 200-299"},
-		{"with a PROXY header before it", proxied.Listener.Addr().String(), func(t *Target) { t.TLS, t.Proxy = &tls.Config{RootCAs: roots}, true }, "status 200", ""},
+		{"with a PROXY header before it", proxied.Listener.Addr().String(), func(t *Target) {
+			t.TLS, t.Proxy = &tls.Config{RootCAs: roots}, true
+		}, "status 200", ""},
 		{"tcp", server.Listener.Addr().String(), func(t *Target) { t.Check.HTTP = "" }, "connected", ""},
 		{"http, one of several statuses", server.Listener.Addr().String(), func(t *Target) {
 			t.Check.HTTP, t.Check.Expect = "/", config.Statuses{{From: 200, To: 299}, {From: 404, To: 404}}
@@ -80,15 +82,21 @@ func TestProbesOverRealSockets(t *testing.T) {
 		{"http HEAD", server.Listener.Addr().String(), func(t *Target) { t.Check.Method = "HEAD" }, "status 200", ""},
 		{"http POST", server.Listener.Addr().String(), func(t *Target) { t.Check.Method = "POST" }, "status 200", ""},
 		{"tls for the check only", secure.Listener.Addr().String(), func(t *Target) { t.Check.TLS = true }, "status 200", ""},
-		{"a valid certificate", secure.Listener.Addr().String(), func(t *Target) { t.Check.TLS, t.Check.Certificate = true, time.Hour }, "status 200", ""},
-		{"a certificate that expires soon", secure.Listener.Addr().String(), func(t *Target) { t.Check.TLS, t.Check.Certificate = true, 100*365*24*time.Hour }, "", "the certificate expires on 2084-01-29T16:00:00Z, in less than "},
+		{"a valid certificate", secure.Listener.Addr().String(), func(t *Target) {
+			t.Check.TLS, t.Check.Certificate = true, time.Hour
+		}, "status 200", ""},
+		{"a certificate that expires soon", secure.Listener.Addr().String(), func(t *Target) {
+			t.Check.TLS, t.Check.Certificate = true, 100*365*24*time.Hour
+		}, "", "the certificate expires on 2084-01-29T16:00:00Z, in less than "},
 		{"tcp with the expected response", server.Listener.Addr().String(), func(t *Target) {
 			t.Check.HTTP, t.Check.Send, t.Check.Receive = "", "PING\r\n\r\n", "400 Bad Request"
 		}, `received what the check expects`, ""},
 		{"tcp with another response", server.Listener.Addr().String(), func(t *Target) {
 			t.Check.HTTP, t.Check.Send, t.Check.Receive = "", "PING\r\n\r\n", "+PONG"
 		}, "", `received 103 bytes without the text that the check expects`},
-		{"tcp with text to send only", server.Listener.Addr().String(), func(t *Target) { t.Check.HTTP, t.Check.Send = "", "QUIT\r\n" }, "sent", ""},
+		{"tcp with text to send only", server.Listener.Addr().String(), func(t *Target) {
+			t.Check.HTTP, t.Check.Send = "", "QUIT\r\n"
+		}, "sent", ""},
 		{"tcp without a response", server.Listener.Addr().String(), func(t *Target) {
 			t.Check.HTTP, t.Check.Receive, t.Check.Timeout = "", "+OK", 50*time.Millisecond
 		}, "", "receive: no response within 50ms"},
@@ -164,8 +172,11 @@ func TestHTTPChecksUseTheProtocolOfThePool(t *testing.T) {
 		{"without a response", address, func(t *Target) {
 			t.Check.HTTP, t.Check.Timeout = "/slow", 50*time.Millisecond
 		}, "", "read response: no response within 50ms"},
-		{"over tls, with a PROXY header before it", secure.Listener.Addr().String(), func(t *Target) { t.TLS, t.Proxy = &tls.Config{RootCAs: roots}, true }, "status 200", ""},
-		{"tcp over tls", secure.Listener.Addr().String(), func(t *Target) { t.TLS, t.Proxy, t.Check.HTTP = &tls.Config{RootCAs: roots}, true, "" }, "connected", ""},
+		{"over tls, with a PROXY header before it", secure.Listener.Addr().String(),
+			func(t *Target) { t.TLS, t.Proxy = &tls.Config{RootCAs: roots}, true }, "status 200", ""},
+		{"tcp over tls", secure.Listener.Addr().String(), func(t *Target) {
+			t.TLS, t.Proxy, t.Check.HTTP = &tls.Config{RootCAs: roots}, true, ""
+		}, "connected", ""},
 		{"a backend without HTTP/2", old.Listener.Addr().String(), nil, "", "read response: "},
 	}
 	for i, test := range tests {

@@ -17,7 +17,9 @@ func TestAProbeSendsItsOwnAddressesInVersion1(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	target := Target{ID: lb.BackendID{Address: ln.Addr().String()}, Proxy: true, ProxyV1: true, Check: config.Check{TCP: true, Timeout: time.Minute}}
+	target := Target{
+		ID: lb.BackendID{Address: ln.Addr().String()}, Proxy: true, ProxyV1: true, Check: config.Check{TCP: true, Timeout: time.Minute},
+	}
 	if _, err := (prober{dial: new(net.Dialer).DialContext}).probe(t.Context(), target); err != nil {
 		t.Fatal(err)
 	}

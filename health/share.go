@@ -221,7 +221,8 @@ func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 			now = lb.Busy
 		}
 		if from := t.state.health; now != from {
-			m.changeHealth(t, now, fmt.Sprintf("%d of %d nodes that check the backend report it as %s", max(t.peers.up, t.peers.down), results, now))
+			m.changeHealth(t, now,
+				fmt.Sprintf("%d of %d nodes that check the backend report it as %s", max(t.peers.up, t.peers.down), results, now))
 		}
 		t.state = state{health: now, ok: now == lb.Up}
 	}

@@ -327,7 +327,8 @@ func TestASuspectBackendIsProbedAtOnceAndOften(t *testing.T) {
 	})
 }
 
-var manyBackends = flag.Int("backends", testenv.Amount(1000, 300), "number of backends in TestManyBackends; 10000 for the numbers in docs/decisions")
+var manyBackends = flag.Int("backends", testenv.Amount(1000, 300),
+	"number of backends in TestManyBackends; 10000 for the numbers in docs/decisions")
 
 // TestManyBackends measures the probes and records of clusters with 5 and 9 nodes, and
 // limits them.
@@ -356,7 +357,8 @@ func TestManyBackends(t *testing.T) {
 			probes, cpu, published = dialled()-probes, cpuTime()-cpu, c.network.Published()-published
 			rate := float64(probes) / 2 / float64(nodes)
 			t.Logf("%d nodes, %d backends every 2 s; per node: %.0f probes/s, %v of CPU per probe (both sides), %.2f cores, %d bytes of records; %d bytes in the next 2 s",
-				nodes, backends, rate, (cpu / time.Duration(probes)).Round(time.Microsecond), cpu.Seconds()/2/float64(nodes), initial/nodes, published)
+				nodes, backends, rate, (cpu / time.Duration(probes)).Round(time.Microsecond),
+				cpu.Seconds()/2/float64(nodes), initial/nodes, published)
 			want := float64(backends) / 2
 			if nodes > allProbeLimit {
 				want *= float64(probersPerBackend) / float64(nodes)
@@ -404,7 +406,8 @@ func TestANodeOfALargeClusterFindsThatItAloneHasLostAPool(t *testing.T) {
 				alone.backends.set(target.ID.Address, status)
 			}
 			c.run(20 * time.Second)
-			if lost := status == 0; (len(alone.LostPools()) > 0) != lost || alone.LastSuccess("app").IsZero() != lost || len(peer.LostPools()) > 0 {
+			if lost := status == 0; (len(alone.LostPools()) > 0) != lost || alone.LastSuccess("app").IsZero() != lost ||
+				len(peer.LostPools()) > 0 {
 				t.Errorf("with status %d, edge-2 has lost %v and edge-1 %v", status, alone.LostPools(), peer.LostPools())
 			}
 		}

@@ -112,7 +112,9 @@ func probeDNS(exchange func([]byte) ([]byte, error), name string) (detail string
 	if err != nil {
 		return "", err
 	}
-	query := dnsmessage.Message{Header: dnsmessage.Header{ID: uint16(rand.Uint32()), RecursionDesired: true}, Questions: []dnsmessage.Question{question}}
+	query := dnsmessage.Message{
+		Header: dnsmessage.Header{ID: uint16(rand.Uint32()), RecursionDesired: true}, Questions: []dnsmessage.Question{question},
+	}
 	request, err := query.Pack()
 	if err != nil {
 		return "", err

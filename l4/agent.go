@@ -100,7 +100,8 @@ func (d *Datapath) setFilter(l netlink.Link, filter *netlink.BpfFilter, program 
 		err = d.network.FilterDel(filter)
 	}
 	if err != nil {
-		return fmt.Errorf("attach the programs of a backend to %s, which needs the kernel modules sch_ingress and cls_bpf: %w", l.Attrs().Name, err)
+		return fmt.Errorf("attach the programs of a backend to %s, which needs the kernel modules sch_ingress and cls_bpf: %w",
+			l.Attrs().Name, err)
 	}
 	return nil
 }

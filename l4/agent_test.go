@@ -24,7 +24,9 @@ func newAgentRig(t *testing.T) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool { return name != bpf.AcceptPacket && name != bpf.WatchReply })
+	maps.DeleteFunc(spec.Programs, func(name string, _ *ebpf.ProgramSpec) bool {
+		return name != bpf.AcceptPacket && name != bpf.WatchReply
+	})
 	k := new(kernel)
 	k.Objects, err = bpf.Load(spec, ebpf.CollectionOptions{Cache: kernelTypes})
 	if err != nil {
@@ -62,7 +64,8 @@ func TestABackendDecapsulatesPackets(t *testing.T) {
 			for _, b := range []string{b1, s1} {
 				f := to(vip, 40000, "S")
 				_, _, sent := node.serve(service(vip, forward, b)).run(f)
-				if verdict, out := r.filter(r.AcceptPacket, sent); verdict != tcNext || !bytes.Equal(out[12:], slices.Concat(f[12:14], aged(f[14:]))) {
+				if verdict, out := r.filter(r.AcceptPacket, sent); verdict != tcNext ||
+					!bytes.Equal(out[12:], slices.Concat(f[12:14], aged(f[14:]))) {
 					t.Errorf("%s by %s to %s: verdict %d:\n% x, want\n% x", vip, forward, b, verdict, out, aged(f[14:]))
 				}
 			}
@@ -83,7 +86,8 @@ func TestABackendDecapsulatesPackets(t *testing.T) {
 		{"to another port", edit(bytes.Clone(sent), 14+20+3, 1), tcNext},
 		{"a node's own encapsulation", edit(bytes.Clone(sent), 14+20+8, 2), tcNext},
 		{"a fragment", edit(bytes.Clone(sent), 14+6, 0x20), tcNext},
-		{"inside of another", frame(eth(v4), ip4("10.0.0.1", b1, layers.IPProtocolIPv4), ip4("10.0.0.1", b1, layers.IPProtocolIPv4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 80, "S")), tcNext},
+		{"inside of another", frame(eth(v4), ip4("10.0.0.1", b1, layers.IPProtocolIPv4),
+			ip4("10.0.0.1", b1, layers.IPProtocolIPv4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 80, "S")), tcNext},
 		{"cut short", cut(bytes.Clone(inside), 14+20+19), tcNext},
 		{"GRE", edit(bytes.Clone(inside), 14+9, 47), tcNext},
 	} {

@@ -128,9 +128,11 @@ func openBeaconSockets() *beaconSockets {
 // send names the interface, so that the kernel ignores the local route of the VIP. A failed send is a lost beacon.
 func (s *beaconSockets) send(token beaconToken, to netip.AddrPort, link int) {
 	if a, port := to.Addr(), int(to.Port()); a.Is4() {
-		_ = unix.Sendmsg(s.v4, token[:], unix.PktInfo4(&unix.Inet4Pktinfo{Ifindex: int32(link)}), &unix.SockaddrInet4{Addr: a.As4(), Port: port}, 0)
+		_ = unix.Sendmsg(s.v4, token[:], unix.PktInfo4(&unix.Inet4Pktinfo{Ifindex: int32(link)}),
+			&unix.SockaddrInet4{Addr: a.As4(), Port: port}, 0)
 	} else {
-		_ = unix.Sendmsg(s.v6, token[:], unix.PktInfo6(&unix.Inet6Pktinfo{Ifindex: uint32(link)}), &unix.SockaddrInet6{Addr: a.As16(), Port: port}, 0)
+		_ = unix.Sendmsg(s.v6, token[:], unix.PktInfo6(&unix.Inet6Pktinfo{Ifindex: uint32(link)}),
+			&unix.SockaddrInet6{Addr: a.As16(), Port: port}, 0)
 	}
 }
 

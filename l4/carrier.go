@@ -36,7 +36,8 @@ func (d *Datapath) keepingCarriers(attach func()) {
 		if !slices.Contains(restarted, l) || d.hasCarrier(l) {
 			continue
 		}
-		d.options.Log.Warn("waiting for the link, which the driver took down to attach XDP", "interface", l.Attrs().Name, "limit", carrierWait)
+		d.options.Log.Warn("waiting for the link, which the driver took down to attach XDP", "interface", l.Attrs().Name,
+			"limit", carrierWait)
 		for !d.hasCarrier(l) && time.Since(start) < carrierWait {
 			time.Sleep(carrierEvery)
 		}

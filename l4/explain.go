@@ -137,7 +137,8 @@ func (e *Explanation) explainSteering(d *Datapath, o runResult) {
 				e.Chain = append(e.Chain, d.derived.members[owner].Name)
 			}
 		}
-		if i := slices.IndexFunc(d.derived.members, func(m steering.Member) bool { return m.Address.Unmap() == o.to }); i >= 0 && o.to != e.Tuple.Dst.Addr() {
+		if i := slices.IndexFunc(d.derived.members, func(m steering.Member) bool { return m.Address.Unmap() == o.to }); i >= 0 &&
+			o.to != e.Tuple.Dst.Addr() {
 			e.Node = d.derived.members[i].Name
 		}
 		e.explainHolders(d)

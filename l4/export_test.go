@@ -107,7 +107,8 @@ func LoopsRunForAnHour(d *Datapath) {
 func Programs(d *Datapath) (names []string) {
 	k := d.kernel
 	for name, p := range map[string]*ebpf.Program{
-		bpf.SteerPacket: k.SteerPacket, bpf.AcceptPacket: k.AcceptPacket, bpf.SteerSocket: k.SteerSocket, bpf.FindNeighbour: k.FindNeighbour,
+		bpf.SteerPacket: k.SteerPacket, bpf.AcceptPacket: k.AcceptPacket, bpf.SteerSocket: k.SteerSocket,
+		bpf.FindNeighbour: k.FindNeighbour,
 	} {
 		if p != nil {
 			names = append(names, name)

@@ -49,7 +49,8 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 				}
 			}
 		}},
-		golden.Stable("entries.json", map[string]any{"counters": reasons, "NAT key": golden.Offsets[bpf.NATTuple](), "NAT flow": golden.Offsets[bpf.NATEntry]()}),
+		golden.Stable("entries.json",
+			map[string]any{"counters": reasons, "NAT key": golden.Offsets[bpf.NATTuple](), "NAT flow": golden.Offsets[bpf.NATEntry]()}),
 		golden.Stable("packets.json", goldenPackets(t)),
 	)
 }

@@ -85,7 +85,8 @@ func TestAllFragmentsOfAPacketComeToOneOwner(t *testing.T) {
 		}{
 			{"IPv4", long4(vip4, 2000+port, "A"), tuple(lb.TCP, client4, 0, "192.0.2.10", 0)},
 			{"IPv6", long6(vip6, 2000+port, "A"), tuple(lb.TCP, client6, 0, "2001:db8::10", 0)},
-			{"a datagram", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(2000+port, 53), data(112)), tuple(lb.UDP, client4, 0, "192.0.2.10", 0)},
+			{"a datagram", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(2000+port, 53), data(112)),
+				tuple(lb.UDP, client4, 0, "192.0.2.10", 0)},
 		} {
 			to := func(f []byte) netip.Addr {
 				verdict, reason, out := r.run(f)
@@ -160,7 +161,8 @@ func TestFragmentsFollowTheFirstOneThroughSeveralOwners(t *testing.T) {
 		if verdict != redirect || reason != lb.XDPForwarded || readOuter(t, out).to != edge3.Address {
 			t.Errorf("at a hop, %s: verdict %d for %s", places[i], verdict, reason)
 		}
-		if verdict, reason, out := at.run(at.agreeing(tunnelled(part, 0x10))); verdict != pass || reason != lb.XDPReceived || string(out[14:]) != string(part[14:]) {
+		if verdict, reason, out := at.run(at.agreeing(tunnelled(part, 0x10))); verdict != pass ||
+			reason != lb.XDPReceived || string(out[14:]) != string(part[14:]) {
 			t.Errorf("at the one owner, %s: verdict %d for %s", places[i], verdict, reason)
 		}
 	}
@@ -170,7 +172,8 @@ func TestFragmentsWithoutAVIPOrServiceAreDropped(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1).apply(taking(steeringOf(edge1, only(edge2))))
 	syn, second := split(long4(vip4, 40000, "S"), 40, 7)[0], split(long4(vip4, 40000, "A"), 8, 7)
-	ping := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(112))
+	ping := frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4),
+		&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(112))
 	for _, c := range []struct {
 		sentence string
 		frame    []byte

@@ -31,7 +31,8 @@ func (s *site) sendData(port uint16, tcp layers.TCP, data string) {
 	tcp.SrcPort, tcp.DstPort, tcp.Window = layers.TCPPort(port), 80, 500
 	s.check(tcp.SetNetworkLayerForChecksum(ip))
 	b := gopacket.NewSerializeBuffer()
-	s.check(gopacket.SerializeLayers(b, gopacket.SerializeOptions{FixLengths: true, ComputeChecksums: true}, ip, &tcp, gopacket.Payload(data)))
+	s.check(gopacket.SerializeLayers(b, gopacket.SerializeOptions{FixLengths: true, ComputeChecksums: true},
+		ip, &tcp, gopacket.Payload(data)))
 	s.check(s.client.Do(func() error {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 		if err != nil {

@@ -123,18 +123,29 @@ func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 		extra    []netip.Addr
 	}{
 		{"current owner with the socket", [][]steering.Member{one, two}, known, pass, lb.XDPFound, steering.Member{}, 0, nil},
-		{"current owner without a socket: the previous owner gets the segment", [][]steering.Member{one, two}, unknown, redirect, lb.XDPForwarded, edge2, 0x10, nil},
-		{"current owner with a listening socket only", [][]steering.Member{one, two}, listening(t), redirect, lb.XDPForwarded, edge2, 0x10, nil},
-		{"current owner: a SYN is not forwarded", [][]steering.Member{one, two}, segment("S"), pass, lb.XDPLocal, steering.Member{}, 0, nil},
-		{"current owner after two previous ones", [][]steering.Member{one, two, three}, unknown, redirect, lb.XDPForwarded, edge2, 0x20, []netip.Addr{edge3.Address}},
-		{"previous owner with the socket: the current owner still comes first", [][]steering.Member{two, one}, known, redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
-		{"second previous owner", [][]steering.Member{two, three, one}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
+		{"current owner without a socket: the previous owner gets the segment", [][]steering.Member{one, two},
+			unknown, redirect, lb.XDPForwarded, edge2, 0x10, nil},
+		{"current owner with a listening socket only", [][]steering.Member{one, two}, listening(t),
+			redirect, lb.XDPForwarded, edge2, 0x10, nil},
+		{"current owner: a SYN is not forwarded", [][]steering.Member{one, two}, segment("S"), pass,
+			lb.XDPLocal, steering.Member{}, 0, nil},
+		{"current owner after two previous ones", [][]steering.Member{one, two, three}, unknown,
+			redirect, lb.XDPForwarded, edge2, 0x20, []netip.Addr{edge3.Address}},
+		{"previous owner with the socket: the current owner still comes first", [][]steering.Member{two, one},
+			known, redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
+		{"second previous owner", [][]steering.Member{two, three, one}, unknown, redirect, lb.XDPSent,
+			edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
 		{"a SYN goes to the newest only", [][]steering.Member{two, three, one}, segment("S"), redirect, lb.XDPSent, edge2, 0x10, nil},
-		{"an RST follows the chain", [][]steering.Member{two, one}, segment("R"), redirect, lb.XDPSent, edge2, 0x20, []netip.Addr{edge1.Address}},
-		{"a fourth owner is forgotten", [][]steering.Member{twoOfFour, three, one, set(edge4)}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
-		{"unless it has been removed", [][]steering.Member{two, three, one, set(edge4)}, unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge4.Address}},
-		{"no current owner: a previous one gets its segments", [][]steering.Member{set(steering.Member{}), two}, unknown, redirect, lb.XDPSent, edge2, 0x10, nil},
-		{"no current owner: a SYN is dropped", [][]steering.Member{set(steering.Member{}), two}, segment("S"), drop, lb.XDPNoOwner, steering.Member{}, 0, nil},
+		{"an RST follows the chain", [][]steering.Member{two, one}, segment("R"), redirect, lb.XDPSent,
+			edge2, 0x20, []netip.Addr{edge1.Address}},
+		{"a fourth owner is forgotten", [][]steering.Member{twoOfFour, three, one, set(edge4)},
+			unknown, redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge1.Address}},
+		{"unless it has been removed", [][]steering.Member{two, three, one, set(edge4)}, unknown,
+			redirect, lb.XDPSent, edge2, 0x30, []netip.Addr{edge3.Address, edge4.Address}},
+		{"no current owner: a previous one gets its segments", [][]steering.Member{set(steering.Member{}), two},
+			unknown, redirect, lb.XDPSent, edge2, 0x10, nil},
+		{"no current owner: a SYN is dropped", [][]steering.Member{set(steering.Member{}), two},
+			segment("S"), drop, lb.XDPNoOwner, steering.Member{}, 0, nil},
 	} {
 		verdict, reason, out := r.apply(steeringOf(edge1, c.epochs...)).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
@@ -145,7 +156,8 @@ func TestSegmentsVisitTheOwnersNewestFirst(t *testing.T) {
 			continue
 		}
 		if o := readOuter(t, out); o.to != c.to.Address || o.place != c.place || fmt.Sprint(o.extra) != fmt.Sprint(c.extra) {
-			t.Errorf("%s: sent to %s, place %#x, then %v; want %s, %#x, %v", c.sentence, o.to, o.place, o.extra, c.to.Address, c.place, c.extra)
+			t.Errorf("%s: sent to %s, place %#x, then %v; want %s, %#x, %v",
+				c.sentence, o.to, o.place, o.extra, c.to.Address, c.place, c.extra)
 		}
 	}
 }
@@ -221,8 +233,10 @@ func TestHopsForwardOrDeliver(t *testing.T) {
 		{"the last of two knows the flow", tunnelled(known, 0x21, edge2), pass, lb.XDPLastHop, netip.Addr{}, 0},
 		{"the first of two knows the flow", tunnelled(known, 0x20, edge3), pass, lb.XDPFound, netip.Addr{}, 0},
 		{"the first of two does not know the flow", tunnelled(unknown, 0x20, edge3), redirect, lb.XDPForwarded, edge3.Address, 0x21},
-		{"the second of three does not know the flow", tunnelled(unknown, 0x31, edge2, edge3), redirect, lb.XDPForwarded, edge3.Address, 0x32},
-		{"the first of three does not know an IPv6 flow", tunnelled(segment6("A"), 0x30, edge3, edge1), redirect, lb.XDPForwarded, edge3.Address, 0x31},
+		{"the second of three does not know the flow", tunnelled(unknown, 0x31, edge2, edge3), redirect,
+			lb.XDPForwarded, edge3.Address, 0x32},
+		{"the first of three does not know an IPv6 flow", tunnelled(segment6("A"), 0x30, edge3, edge1),
+			redirect, lb.XDPForwarded, edge3.Address, 0x31},
 		{"a SYN is taken wherever it comes", tunnelled(segment("S"), 0x20, edge3), pass, lb.XDPReceived, netip.Addr{}, 0},
 		{"the next hop is this node", tunnelled(unknown, 0x20, edge2), pass, lb.XDPNoSocket, netip.Addr{}, 0},
 		{"the next hop is no peer", tunnelled(unknown, 0x20, edge4), drop, lb.XDPUnknownHop, netip.Addr{}, 0},
@@ -276,9 +290,12 @@ func TestForeignTunnelPacketsAreDropped(t *testing.T) {
 		{"another tag", edit(good(), gue+8, 0xff), lb.XDPBadTag},
 		{"a stranger", tunnelledFrom(edge4.Address, segment("A"), 0x10), lb.XDPUnknownSender},
 		{"ourselves", tunnelledFrom(edge2.Address, segment("A"), 0x10), lb.XDPUnknownSender},
-		{"not to a VIP", tunnelled(frame(eth(v4), ip4(client4, "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "A")), 0x10), lb.XDPBadInner},
+		{"not to a VIP", tunnelled(frame(eth(v4), ip4(client4, "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "A")), 0x10),
+			lb.XDPBadInner},
 		{"a tunnel in the tunnel", tunnelled(good(), 0x10), lb.XDPBadInner},
-		{"a ping in the tunnel", tunnelled(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), 0x10), lb.XDPBadInner},
+		{"a ping in the tunnel",
+			tunnelled(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4),
+				&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), 0x10), lb.XDPBadInner},
 		{"a fragment in the tunnel", edit(good(), gue+12+6, 0x20), lb.XDPFragment},
 		{"an inner header that is not whole", cut(good(), gue+12+19), lb.XDPShort},
 		{"an inner packet longer than the tunnel", edit(good(), gue+12+3, 0x70), lb.XDPBadTunnel},

@@ -131,7 +131,8 @@ func (k *kernel) startClock() error {
 }
 
 func (k *kernel) close() error {
-	return errors.Join(k.rows.unmap(), k.node.unmap(), k.peers.unmap(), k.paths.unmap(), k.vipTable.unmap(), k.copies.unmap(), k.closeServices(), k.generic.Close(), k.Objects.Close())
+	return errors.Join(k.rows.unmap(), k.node.unmap(), k.peers.unmap(), k.paths.unmap(), k.vipTable.unmap(),
+		k.copies.unmap(), k.closeServices(), k.generic.Close(), k.Objects.Close())
 }
 
 // read returns the contents of the maps.

@@ -187,7 +187,8 @@ func TestTheVIPsOfAnotherLBDStay(t *testing.T) {
 	s.steer()
 	routes := func() (all []string) {
 		s.check(n.ns.Do(func() error {
-			list, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Table: 255, Protocol: 0x4c}, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
+			list, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Table: 255, Protocol: 0x4c},
+				netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
 			for _, r := range list {
 				all = append(all, r.Dst.IP.String())
 			}
@@ -197,7 +198,8 @@ func TestTheVIPsOfAnotherLBDStay(t *testing.T) {
 		return all
 	}
 	other := l4.Options{Mode: lb.FastpathOff, RunDir: t.TempDir()}
-	vips := []steering.VIP{{Addr: vip4.Addr(), Port: 81, Protocol: lb.TCP}, {Addr: netip.MustParseAddr("192.0.2.11"), Port: 81, Protocol: lb.TCP}}
+	vips := []steering.VIP{{Addr: vip4.Addr(), Port: 81, Protocol: lb.TCP},
+		{Addr: netip.MustParseAddr("192.0.2.11"), Port: 81, Protocol: lb.TCP}}
 	s.check(n.ns.Do(func() error {
 		d, err := l4.Open(other)
 		if err != nil {
@@ -321,7 +323,8 @@ func TestTheReportGivesTheReasonOfEveryLimitation(t *testing.T) {
 			}
 			continue
 		}
-		if err != nil || r.Mode() != c.mode || len(r.Interfaces) != len(c.options.Interfaces) || !strings.Contains(r.Interfaces[0].Why, c.why) {
+		if err != nil || r.Mode() != c.mode || len(r.Interfaces) != len(c.options.Interfaces) ||
+			!strings.Contains(r.Interfaces[0].Why, c.why) {
 			t.Errorf("%s: %+v, error %v; want %s because of %q", c.sentence, r, err, c.mode, c.why)
 		}
 	}

@@ -18,7 +18,8 @@ func TestTheProgramDropsExactlyTheListedSourcesThatAreNotExempt(t *testing.T) {
 		if rand.N(2) == 0 {
 			return netip.AddrFrom4([4]byte{byte(11 + rand.N(4)), byte(rand.N(256)), byte(rand.N(256)), byte(rand.N(256))})
 		}
-		return netip.AddrFrom16([16]byte{0x20, byte(rand.N(4)), byte(rand.N(256)), byte(rand.N(256)), 7: byte(rand.N(256)), 15: byte(rand.N(256))})
+		return netip.AddrFrom16([16]byte{0x20, byte(rand.N(4)), byte(rand.N(256)), byte(rand.N(256)),
+			7: byte(rand.N(256)), 15: byte(rand.N(256))})
 	}
 	r, s := newRig(t, edge1), steeringOf(edge1)
 	exempt := netip.MustParsePrefix("12.0.0.0/9")

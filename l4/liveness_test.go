@@ -69,7 +69,8 @@ func TestRowsConvergeWhileAPeerMayBeCutOff(t *testing.T) {
 		}
 		last := slices.Max(held)
 		if last < c.least || last > c.most || len(held) != int((last-held[0])/heartbeatEvery)+1 {
-			t.Errorf("%s: held from %v to %v at %d of the moments between, want to the end between %v and %v", c.sentence, held[0], last, len(held), c.least, c.most)
+			t.Errorf("%s: held from %v to %v at %d of the moments between, want to the end between %v and %v",
+				c.sentence, held[0], last, len(held), c.least, c.most)
 		}
 	}
 }

@@ -37,7 +37,8 @@ func TestAnAddressThatLooksMappedIsOfIPv6(t *testing.T) {
 	if o := readOuter(t, sent); !bytes.Equal(o.inner, aged(f[14:])) {
 		t.Errorf("inside is\n% x, want\n% x", o.inner, aged(f[14:]))
 	}
-	if verdict, reason, out := owner.run(sent); verdict != pass || reason != lb.XDPReceived || !bytes.Equal(out[14:], aged(f[14:])) || out[12] != 0x86 {
+	if verdict, reason, out := owner.run(sent); verdict != pass || reason != lb.XDPReceived ||
+		!bytes.Equal(out[14:], aged(f[14:])) || out[12] != 0x86 {
 		t.Errorf("the owner: verdict %d for %s, out % x", verdict, reason, out)
 	}
 	ingress.ways(func(p *bpf.Peer) { p.MTU = 1400 })
@@ -54,7 +55,8 @@ func TestAServiceWithAddressesThatLookMapped(t *testing.T) {
 	t.Parallel()
 	node, agent := newRig(t, edge1), newAgentRig(t)
 	trusted := services()
-	trusted.Sources = []steering.SteeredSource{{Prefix: netip.PrefixFrom(src6, 64), Trusted: true}, {Prefix: netip.PrefixFrom(src4, 24), Trusted: true}}
+	trusted.Sources = []steering.SteeredSource{{Prefix: netip.PrefixFrom(src6, 64), Trusted: true},
+		{Prefix: netip.PrefixFrom(src4, 24), Trusted: true}}
 	trusted.VIPs = []steering.VIP{{Addr: oddService.Addr, Protocol: lb.TCP}, {Addr: web4.Addr, Protocol: lb.TCP}}
 	agent.apply(trusted)
 	for _, forward := range []string{"ipip", "gue"} {
@@ -68,7 +70,8 @@ func TestAServiceWithAddressesThatLookMapped(t *testing.T) {
 				if at, inner := unwrap(t, forward, sent); at.String() != b || !bytes.Equal(inner, aged(f[14:])) {
 					t.Errorf("%s by %s to %s: to %s\n% x, want\n% x", vip, forward, b, at, inner, aged(f[14:]))
 				}
-				if verdict, out := agent.filter(agent.AcceptPacket, sent); verdict != tcNext || !bytes.Equal(out[12:], append(bytes.Clone(f[12:14]), aged(f[14:])...)) {
+				if verdict, out := agent.filter(agent.AcceptPacket, sent); verdict != tcNext ||
+					!bytes.Equal(out[12:], append(bytes.Clone(f[12:14]), aged(f[14:])...)) {
 					t.Errorf("%s by %s to %s: the agent: verdict %d:\n% x", vip, forward, b, verdict, out)
 				}
 			}
@@ -82,9 +85,10 @@ func TestMappedAddressesOnTheWireMatchNoVIP(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1).apply(steeringOf(edge1, only(edge2)))
 	for sentence, f := range map[string][]byte{
-		"the VIP":      frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(40000, 80, "S"), data(10)),
-		"this node":    frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolUDP), udp(1, bpf.TunnelPort), data(60)),
-		"of something": frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolICMPv6), &layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(2, 0)}, data(60)),
+		"the VIP":   frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(40000, 80, "S"), data(10)),
+		"this node": frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolUDP), udp(1, bpf.TunnelPort), data(60)),
+		"of something": frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolICMPv6),
+			&layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(2, 0)}, data(60)),
 	} {
 		a := netip.MustParseAddr("::ffff:192.0.2.10").As16()
 		if sentence != "the VIP" {

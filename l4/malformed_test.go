@@ -69,7 +69,8 @@ func malformedBases(r *rig) [][]byte {
 		frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)),
 		frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(9, 80, "A"), data(1400)),
 		frame(eth(layers.EthernetTypeDot1Q), vlan(5, v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)),
-		frame(eth(v4), ip4("203.0.113.1", "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, data(0)),
+		frame(eth(v4), ip4("203.0.113.1", "192.0.2.10", layers.IPProtocolICMPv4),
+			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, data(0)),
 		question(edge1.Address, 7),
 	}
 	bases[8] = append(bases[8], quoted...)

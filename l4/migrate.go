@@ -128,7 +128,8 @@ func (p pins) migrationTo(k *kernel) (*migration, error) {
 
 // notCopied lists the maps that hold sockets, times or state that the programs create
 // again.
-var notCopied = []string{tableSlots, "clock", "scratch", "message", "accounts", "nat_key", "view_mismatch", "allowance", "beacons", "handshakes", "loop_heartbeat", "supervised_at", "sample", "drops_sampled", "filter", "drops", "captures"}
+var notCopied = []string{tableSlots, "clock", "scratch", "message", "accounts", "nat_key", "view_mismatch",
+	"allowance", "beacons", "handshakes", "loop_heartbeat", "supervised_at", "sample", "drops_sampled", "filter", "drops", "captures"}
 
 // programMaps lists the maps that the programs write for each packet or connection. They are
 // copied last, so that little is lost before the new programs run.

@@ -54,7 +54,8 @@ func TestAnotherLayoutTakesOverUnderTraffic(t *testing.T) {
 			t.Errorf("%s by the old programs: a new connection went to %s", n.member.Name, c.node)
 		}
 		n.apply()
-		if r := n.datapath.Report(); r.Mode() != lb.FastpathNative || r.Interfaces[0].Why != "" || !r.Sockets.Steered || len(r.Problems) > 0 {
+		if r := n.datapath.Report(); r.Mode() != lb.FastpathNative || r.Interfaces[0].Why != "" || !r.Sockets.Steered ||
+			len(r.Problems) > 0 {
 			t.Errorf("%s after it: %+v", n.member.Name, r)
 		}
 		kept.echo()

@@ -113,7 +113,10 @@ func ownNetwork() error {
 	vip := func(v steering.VIP) *netlink.Addr {
 		return &netlink.Addr{IPNet: &net.IPNet{IP: v.Addr.AsSlice(), Mask: net.CIDRMask(32, 32)}}
 	}
-	return errors.Join(netlink.LinkSetUp(lo), netlink.AddrAdd(lo, vip(vip4)), netlink.AddrAdd(lo, vip(any4)), netlink.RouteAdd(&netlink.Route{LinkIndex: lo.Attrs().Index, Dst: &net.IPNet{IP: net.IPv4zero.To4(), Mask: net.CIDRMask(0, 32)}, Scope: unix.RT_SCOPE_LINK}))
+	return errors.Join(netlink.LinkSetUp(lo), netlink.AddrAdd(lo, vip(vip4)), netlink.AddrAdd(lo, vip(any4)),
+		netlink.RouteAdd(&netlink.Route{
+			LinkIndex: lo.Attrs().Index, Dst: &net.IPNet{IP: net.IPv4zero.To4(), Mask: net.CIDRMask(0, 32)}, Scope: unix.RT_SCOPE_LINK,
+		}))
 }
 
 func (n *modelNode) in(f func() error) (err error) {

@@ -79,7 +79,8 @@ func (m *model) gone(side int) (names []string) {
 func (m *model) newest(side int) (all []steering.Epoch) {
 	for _, n := range m.live() {
 		for _, e := range n.known {
-			if i, found := slices.BinarySearchFunc(all, e, func(a, b steering.Epoch) int { return b.Compare(a) }); n.side == side && !found {
+			if i, found := slices.BinarySearchFunc(all, e, func(a, b steering.Epoch) int { return b.Compare(a) }); n.side == side &&
+				!found {
 				all = slices.Insert(all, i, e)
 			}
 		}

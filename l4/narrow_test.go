@@ -59,7 +59,8 @@ func checkLearntAndReported(s *site) {
 		c.echo()
 	}
 	if ingress.count(lb.XDPLearned) == 0 || ingress.count(lb.XDPICMPTooBig) == 0 {
-		s.t.Errorf("edge-1 learnt it %d times, and notified clients %d times", ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
+		s.t.Errorf("edge-1 learnt it %d times, and notified clients %d times",
+			ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
 	}
 	l4.RefreshWays(ingress.datapath)
 	if notes := ingress.datapath.Report().Notes; len(notes) != 1 || !strings.Contains(notes[0], "packets of at most 1450 bytes") {
@@ -85,8 +86,10 @@ func TestTheMTUBehindAHopReachesTheFirstNode(t *testing.T) {
 	old.echo()
 	s.narrow(owner, 1450)
 	old.echo()
-	if hop.count(lb.XDPLearned) == 0 || hop.count(lb.XDPICMPTooBig) == 0 || ingress.count(lb.XDPLearned) == 0 || ingress.count(lb.XDPICMPTooBig) == 0 {
-		t.Errorf("the hop learnt it %d times and notified %d times, the ingress %d and %d", hop.count(lb.XDPLearned), hop.count(lb.XDPICMPTooBig), ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
+	if hop.count(lb.XDPLearned) == 0 || hop.count(lb.XDPICMPTooBig) == 0 || ingress.count(lb.XDPLearned) == 0 ||
+		ingress.count(lb.XDPICMPTooBig) == 0 {
+		t.Errorf("the hop learnt it %d times and notified %d times, the ingress %d and %d",
+			hop.count(lb.XDPLearned), hop.count(lb.XDPICMPTooBig), ingress.count(lb.XDPLearned), ingress.count(lb.XDPICMPTooBig))
 	}
 	reported := ingress.count(lb.XDPICMPTooBig)
 	old.echo()
@@ -116,7 +119,10 @@ func TestAPortThatDropsLargePacketsLowersTheMTUOfItsPath(t *testing.T) {
 			}))
 			for _, n := range s.nodes {
 				// The owner may get an ICMP message first, and then follows at its next reconciliation.
-				if !poll.Until(time.Minute, 200*time.Millisecond, func() bool { n.reconcile(); return n.datapath.Report().MSS <= 1500-48-60 }) {
+				if !poll.Until(time.Minute, 200*time.Millisecond, func() bool {
+					n.reconcile()
+					return n.datapath.Report().MSS <= 1500-48-60
+				}) {
 					t.Fatalf("%s: %+v", n.member.Name, n.datapath.Report())
 				}
 			}

@@ -33,11 +33,14 @@ func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
 			attached[a.Index] = true
 		case running == 0 && !fromClients[a.Index] && !toBackends[a.Index]:
 		case a.EncapType != "ether":
-			errs = append(errs, fmt.Errorf("NAT: %s is not an Ethernet interface, so its packets are not translated; route the backends through another one", a.Name))
+			errs = append(errs,
+				fmt.Errorf("NAT: %s is not an Ethernet interface, so its packets are not translated; "+
+					"route the backends through another one", a.Name))
 		default:
 			filter.Fd = program.FD()
 			if err := putFilter(network, filter); err != nil {
-				errs = append(errs, fmt.Errorf("NAT: attach the program to %s, which needs the kernel modules sch_ingress and cls_bpf: %w", a.Name, err))
+				errs = append(errs,
+					fmt.Errorf("NAT: attach the program to %s, which needs the kernel modules sch_ingress and cls_bpf: %w", a.Name, err))
 			} else if running == 0 && d.nat.attached[a.Index] {
 				d.repaired(a.Name, "attached the program of NAT services again")
 			}

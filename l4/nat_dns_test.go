@@ -25,7 +25,9 @@ func dnsQuery(id uint16) []byte {
 
 // ask sends a datagram from a port of the client, and returns its source port; 0: it is dropped.
 func (r natRig) ask(client uint16, message []byte) uint16 {
-	return portAt(20, r.translate(frame(eth(v4), ip4(client4, resolver4.Addr.String(), layers.IPProtocolUDP), udp(int(client), 53), gopacket.Payload(message))))
+	return portAt(20,
+		r.translate(frame(eth(v4), ip4(client4, resolver4.Addr.String(), layers.IPProtocolUDP),
+			udp(int(client), 53), gopacket.Payload(message))))
 }
 
 // reply sends a datagram of the backend to a source port, and returns the port of the client; 0: none gets it.

@@ -41,11 +41,14 @@ func newNATSite(t *testing.T, nodes, mtu int) *natSite {
 			stop, err := s.host.ServeEcho(at)
 			s.check(err)
 			t.Cleanup(stop)
-			backends = append(backends, steering.SteeredBackend{ID: lb.BackendID{Address: at.String()}, Address: at.Addr(), Port: port, Weight: 1, TakesNew: true, KeepsFlows: true})
+			backends = append(backends, steering.SteeredBackend{
+				ID: lb.BackendID{Address: at.String()}, Address: at.Addr(), Port: port, Weight: 1, TakesNew: true, KeepsFlows: true,
+			})
 		}
 		for _, protocol := range []lb.Protocol{lb.TCP, lb.UDP} {
 			s.services = append(s.services, steering.SteeredService{
-				Name: "echo", VIP: steering.VIP{Addr: vip, Port: 7, Protocol: protocol}, Forward: "nat", IdleTimeout: time.Hour, Backends: backends,
+				Name: "echo", VIP: steering.VIP{Addr: vip, Port: 7, Protocol: protocol}, Forward: "nat",
+				IdleTimeout: time.Hour, Backends: backends,
 			})
 		}
 	}
@@ -203,10 +206,12 @@ func TestNATFlowsKeepTheirBackendUntilItIsDown(t *testing.T) {
 	s.exchange(first, 1000)
 	for i, e := range first {
 		why, err := d.Explain(steering.Tuple{
-			Protocol: s.services[i].VIP.Protocol, Src: netip.MustParseAddrPort(e.LocalAddr().String()), Dst: netip.MustParseAddrPort(e.RemoteAddr().String()),
+			Protocol: s.services[i].VIP.Protocol, Src: netip.MustParseAddrPort(e.LocalAddr().String()),
+			Dst: netip.MustParseAddrPort(e.RemoteAddr().String()),
 		})
 		s.check(err)
-		if e.Server.Port() != 7001 || second[i].Server.Port() != 7002 || why.BackendName() != e.Server.String() || !strings.Contains(fmt.Sprint(why.Why), e.Source.String()) {
+		if e.Server.Port() != 7001 || second[i].Server.Port() != 7002 || why.BackendName() != e.Server.String() ||
+			!strings.Contains(fmt.Sprint(why.Why), e.Source.String()) {
 			t.Errorf("backends %s, then %s; explained as %q", e.Server, second[i].Server, why.Why)
 		}
 	}
@@ -309,8 +314,10 @@ func TestPathMTUDiscoveryWorksThroughNAT(t *testing.T) {
 			n := s.nodes[1]
 			near := []netip.Prefix{prefix("10.0.%d.1/24", 8), prefix("fd00:%d::1/64", 8)}
 			far := []netip.Prefix{prefix("10.0.%d.2/24", 8), prefix("fd00:%d::2/64", 8)}
-			s.check(s.net.Connect(l4test.End{In: s.router, Name: "inner", Address: near}, l4test.End{In: n.ns, Name: "inner", Address: far}, 1300))
-			s.check(errors.Join(n.ns.Route(prefix("10.0.%d.0/24", 9), near[0].Addr()), n.ns.Route(prefix("fd00:%d::/64", 9), near[1].Addr())))
+			s.check(s.net.Connect(l4test.End{In: s.router, Name: "inner", Address: near},
+				l4test.End{In: n.ns, Name: "inner", Address: far}, 1300))
+			s.check(errors.Join(n.ns.Route(prefix("10.0.%d.0/24", 9), near[0].Addr()),
+				n.ns.Route(prefix("fd00:%d::/64", 9), near[1].Addr())))
 			s.check(n.ns.Router()) // replies follow the routing table
 		},
 	} {
@@ -333,7 +340,8 @@ func TestClientsOfNATNoticeAClosedPort(t *testing.T) {
 	s.edit(func(one *steering.SteeredService) { one.Backends[0].Port, one.Backends[1].Port = 1, 2 })
 	for _, vip := range []netip.Addr{vip4.Addr(), vip6.Addr()} {
 		_, tcp := s.client.DialEcho("tcp", netip.AddrPortFrom(vip, 7), echoTimeout)
-		if udp := s.dialEcho("udp", vip).Exchange(10, echoTimeout); !errors.Is(tcp, syscall.ECONNREFUSED) || !errors.Is(udp, syscall.ECONNREFUSED) {
+		if udp := s.dialEcho("udp", vip).Exchange(10, echoTimeout); !errors.Is(tcp, syscall.ECONNREFUSED) ||
+			!errors.Is(udp, syscall.ECONNREFUSED) {
 			t.Errorf("TCP: %v; UDP: %v", tcp, udp)
 		}
 	}

@@ -70,14 +70,18 @@ func (d *Datapath) natShortages() (problems []string) {
 		problems = append(problems, c.err.Error())
 	}
 	if limit := d.flows.capacity(); 100*c.flows >= crowded*limit {
-		problems = append(problems, fmt.Sprintf("NAT: over %d %% of the table of %d flows are in use; raise fastpath.nat_flows or lower idle_timeout", crowded, limit))
+		problems = append(problems,
+			fmt.Sprintf("NAT: over %d %% of the table of %d flows are in use; raise fastpath.nat_flows or lower idle_timeout",
+				crowded, limit))
 	}
 	if ports == 0 {
 		return append(problems, "NAT: the kernel leaves no source ports, so new flows are dropped; "+morePorts)
 	}
 	d.eachNATBackend(func(s steering.SteeredService, _ steering.SteeredBackend, number uint32) {
 		if 100*c.ports[number] >= crowded*ports {
-			problems = append(problems, fmt.Sprintf("NAT: a backend of service %s uses over %d %% of the %d source ports; lower idle_timeout, %s", s.Name, crowded, ports, morePorts))
+			problems = append(problems,
+				fmt.Sprintf("NAT: a backend of service %s uses over %d %% of the %d source ports; lower idle_timeout, %s",
+					s.Name, crowded, ports, morePorts))
 		}
 	})
 	slices.Sort(problems)
@@ -94,7 +98,8 @@ func (e *Explanation) explainNAT(d *Datapath) bool {
 	reply := tupleOfKey(&entry.Other)
 	e.Backend, e.BackendPort = reply.Src.Addr(), reply.Src.Port()
 	e.because("this node translates the flow to %s > %s", reply.Dst, reply.Src)
-	e.because("the flow is %s, and expires after %s without a packet", stateOf(&entry), time.Duration(entry.Expires-monotonic()).Round(time.Second))
+	e.because("the flow is %s, and expires after %s without a packet",
+		stateOf(&entry), time.Duration(entry.Expires-monotonic()).Round(time.Second))
 	return true
 }
 

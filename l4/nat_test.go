@@ -56,7 +56,9 @@ func (r natRig) translate(f []byte) []byte {
 }
 
 func flowTo(vip steering.VIP, port uint16) steering.Tuple {
-	return steering.Tuple{Protocol: vip.Protocol, Src: netip.AddrPortFrom(netip.MustParseAddr(client4), port), Dst: netip.AddrPortFrom(vip.Addr, vip.Port)}
+	return steering.Tuple{
+		Protocol: vip.Protocol, Src: netip.AddrPortFrom(netip.MustParseAddr(client4), port), Dst: netip.AddrPortFrom(vip.Addr, vip.Port),
+	}
 }
 
 func TestTheTimeOutOfANATFlowFollowsItsTCPState(t *testing.T) {
@@ -92,7 +94,8 @@ func TestTheTimeOutOfANATFlowFollowsItsTCPState(t *testing.T) {
 		sent := r.translate(frame(eth(v4), ip, segment))
 		e, _ := r.d.flows.find(flowTo(web4, 40000))
 		if at := e.Expires - uint64(step.timeout); sent == nil || stateOf(&e) != step.state || at < before || at > monotonic() {
-			t.Errorf("%s: %d bytes sent, %s for %s; want %s for %s", step.sentence, len(sent), stateOf(&e), time.Duration(e.Expires-before), step.state, step.timeout)
+			t.Errorf("%s: %d bytes sent, %s for %s; want %s for %s",
+				step.sentence, len(sent), stateOf(&e), time.Duration(e.Expires-before), step.state, step.timeout)
 		}
 		if err := r.d.nat.Ports.Put(uint32(0), unusedPorts("1024 65535", "2001")); err != nil { // for the second connection
 			t.Fatal(err)
@@ -230,7 +233,8 @@ func TestALaterFragmentToTheNodeIsNoTunnelPacket(t *testing.T) {
 	t.Parallel()
 	ip := ip4(b1, src4.String(), layers.IPProtocolUDP)
 	ip.FragOffset = 185
-	if _, reason, _ := newRig(t, edge1).apply(steeringOf(edge1)).run(frame(eth(v4), ip, udp(1, bpf.TunnelPort), data(30))); reason != lb.XDPNotVIP {
+	if _, reason, _ := newRig(t, edge1).apply(steeringOf(edge1)).run(frame(eth(v4), ip, udp(1, bpf.TunnelPort),
+		data(30))); reason != lb.XDPNotVIP {
 		t.Errorf("a fragment whose data resembles the tunnel port: %s", reason)
 	}
 }

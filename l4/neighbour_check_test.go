@@ -67,7 +67,8 @@ func TestUnansweredVIPsAreFound(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- lookups.Run(ctx) }()
 	defer func() { cancel(); check(<-done) }()
-	want := []l4.Unanswered{{VIP: vips[0], Interface: "eth0", Network: netip.MustParsePrefix("10.9.0.0/24")}, {VIP: vips[3], Interface: "eth0", Network: netip.MustParsePrefix("2001:db8:9::/64")}}
+	want := []l4.Unanswered{{VIP: vips[0], Interface: "eth0", Network: netip.MustParsePrefix("10.9.0.0/24")},
+		{VIP: vips[3], Interface: "eth0", Network: netip.MustParsePrefix("2001:db8:9::/64")}}
 	var got []l4.Unanswered
 	for end := time.Now().Add(30 * time.Second); time.Now().Before(end) && !slices.Equal(got, want); time.Sleep(100 * time.Millisecond) {
 		got = lookups.Unanswered()

@@ -20,7 +20,9 @@ var (
 
 // arpRequest returns a lookup of an IPv4 address.
 func arpRequest(sender, target string) []byte {
-	broadcast := &layers.Ethernet{DstMAC: net.HardwareAddr{255, 255, 255, 255, 255, 255}, SrcMAC: asking, EthernetType: layers.EthernetTypeARP}
+	broadcast := &layers.Ethernet{
+		DstMAC: net.HardwareAddr{255, 255, 255, 255, 255, 255}, SrcMAC: asking, EthernetType: layers.EthernetTypeARP,
+	}
 	return frame(broadcast, &layers.ARP{
 		AddrType: layers.LinkTypeEthernet, Protocol: v4, HwAddressSize: 6, ProtAddressSize: 4, Operation: layers.ARPRequest,
 		SourceHwAddress: asking, SourceProtAddress: net.ParseIP(sender).To4(),
@@ -100,7 +102,8 @@ func TestSolicitationsForAVIPAreAnsweredInTheKernel(t *testing.T) {
 		{"a host", client6, "ff02::1:ff00:10", []layers.ICMPv6Option{source}, client6, asking, 0x60},
 		{"a host that confirms the address", client6, "2001:db8::10", nil, client6, asking, 0x60},
 		{"a host with two options", client6, "2001:db8::10", []layers.ICMPv6Option{source, nonce}, client6, asking, 0x60},
-		{"duplicate address detection", "::", "ff02::1:ff00:10", []layers.ICMPv6Option{nonce}, "ff02::1", net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}, 0x20},
+		{"duplicate address detection", "::", "ff02::1:ff00:10", []layers.ICMPv6Option{nonce}, "ff02::1",
+			net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}, 0x20},
 	} {
 		verdict, reason, out := r.control(solicitation(c.sender, c.to, "2001:db8::10", c.options...))
 		if verdict != tcRedirect || reason != lb.XDPNeighbourReply {

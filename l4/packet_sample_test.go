@@ -60,7 +60,8 @@ func TestDroppedPacketsAreSampled(t *testing.T) {
 	bad := segment("SF")
 	r.run(bad)
 	seen := drops()
-	if len(seen) != 1 || seen[0].Verdict != "drop" || seen[0].Reason != lb.XDPBadFlags || !bytes.Equal(seen[0].Frame, bad) || seen[0].Length != len(bad) {
+	if len(seen) != 1 || seen[0].Verdict != "drop" || seen[0].Reason != lb.XDPBadFlags ||
+		!bytes.Equal(seen[0].Frame, bad) || seen[0].Length != len(bad) {
 		t.Fatalf("of a packet that was sent and one that was dropped is shown %+v", seen)
 	}
 	if d := time.Since(seen[0].At); d < 0 || d > time.Minute {
@@ -86,7 +87,8 @@ func TestDroppedPacketsAreSampled(t *testing.T) {
 func TestEachReasonHasOneEventPerMinute(t *testing.T) {
 	var events []lb.Event
 	counts := make([]uint64, len(bpf.Reasons))
-	reporter := dropReporter{func(e lb.Event) { events = append(events, e) }, func() ([]uint64, error) { return counts, nil }, map[lb.Reason]time.Time{}, map[lb.Reason]uint64{}}
+	reporter := dropReporter{func(e lb.Event) { events = append(events, e) },
+		func() ([]uint64, error) { return counts, nil }, map[lb.Reason]time.Time{}, map[lb.Reason]uint64{}}
 	begin := time.Now()
 	for i := range 3 * 60 {
 		now := begin.Add(time.Duration(i) * time.Second)
@@ -107,7 +109,8 @@ func TestEachReasonHasOneEventPerMinute(t *testing.T) {
 }
 
 func TestFramesAreDescribed(t *testing.T) {
-	tagged := frame(eth(layers.EthernetTypeQinQ), vlan(5, layers.EthernetTypeDot1Q), vlan(6, v6), ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(9, 80, "A"))
+	tagged := frame(eth(layers.EthernetTypeQinQ), vlan(5, layers.EthernetTypeDot1Q), vlan(6, v6),
+		ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(9, 80, "A"))
 	later := edit(segment("A"), 14+7, 9)
 	for _, c := range []struct {
 		frame    []byte
@@ -150,12 +153,14 @@ func TestACaptureMatchesItsFilter(t *testing.T) {
 		{"syn", segment("S")},
 		{"bad", segment("SF")},
 		{"six", segment6("A")},
-		{"tagged", frame(eth(layers.EthernetTypeDot1Q), vlan(5, v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(40000, 80, "A"), data(10))},
+		{"tagged", frame(eth(layers.EthernetTypeDot1Q), vlan(5, v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP),
+			tcp(40000, 80, "A"), data(10))},
 		{"tunnel", r.agreeing(tunnelled(segment("S"), 0x10))},
 		{"udp", frame(eth(v4), ip4("198.51.100.8", "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30))},
 		{"icmp", frame(eth(v4), ip4("203.0.113.1", "192.0.2.10", layers.IPProtocolICMPv4), data(8))},
 		{"other", frame(eth(v4), ip4(client4, "192.0.2.99", layers.IPProtocolTCP), tcp(40000, 80, "S"))},
-		{"options", frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolIPv6Destination), gopacket.Payload{6, 0, 1, 4, 0, 0, 0, 0}, tcp(7, 80, "A"))},
+		{"options", frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolIPv6Destination),
+			gopacket.Payload{6, 0, 1, 4, 0, 0, 0, 0}, tcp(7, 80, "A"))},
 		{"arp", frame(eth(layers.EthernetTypeARP), data(28))},
 	}
 	for _, c := range []struct {
@@ -167,7 +172,8 @@ func TestACaptureMatchesItsFilter(t *testing.T) {
 		{"a VIP's port", Capture{Dst: address("192.0.2.10:80")}, "syn bad tagged tunnel icmp"},
 		{"an address", Capture{Dst: address("192.0.2.10")}, "syn bad tagged tunnel udp icmp"},
 		{"an IPv6 VIP behind options", Capture{Dst: address("[2001:db8::10]:80"), Protocol: lb.TCP}, "six options"},
-		{"a flow", Capture{Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: lb.TCP}, "syn bad tagged tunnel icmp"},
+		{"a flow", Capture{Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: lb.TCP},
+			"syn bad tagged tunnel icmp"},
 		{"a client", Capture{Src: address("198.51.100.7")}, "syn bad tagged tunnel other icmp"},
 		{"UDP", Capture{Protocol: lb.UDP}, "tunnel udp icmp"},
 		{"dropped packets", Capture{Verdict: "drop"}, "bad"},
@@ -184,7 +190,8 @@ func TestACaptureMatchesItsFilter(t *testing.T) {
 			verdict, reason, _ := r.run(p.frame)
 			for _, s := range captured() {
 				got = append(got, p.name)
-				if s.Reason != reason || verdicts[verdict] != s.Verdict || !bytes.Equal(s.Frame, p.frame[:min(256, len(p.frame))]) || s.Length != len(p.frame) {
+				if s.Reason != reason || verdicts[verdict] != s.Verdict ||
+					!bytes.Equal(s.Frame, p.frame[:min(256, len(p.frame))]) || s.Length != len(p.frame) {
 					t.Errorf("%s: %s is shown as %+v, but left with %d for %s", c.sentence, p.name, s, verdict, reason)
 				}
 			}
@@ -196,7 +203,9 @@ func TestACaptureMatchesItsFilter(t *testing.T) {
 	}
 	// The sample is short, but the filter compares the complete headers, without remains of
 	// an earlier packet.
-	narrow := Capture{Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: lb.TCP, Packets: 100, For: time.Minute, Snaplen: 64}
+	narrow := Capture{
+		Src: address("198.51.100.7:40000"), Dst: address("192.0.2.10:80"), Protocol: lb.TCP, Packets: 100, For: time.Minute, Snaplen: 64,
+	}
 	r.Filter.Put(uint32(0), narrow.filter())
 	other := frame(eth(v4), ip4("198.51.100.8", "192.0.2.10", layers.IPProtocolTCP), tcp(40001, 80, "S"), data(10))
 	whole := r.agreeing(tunnelled(segment("S"), 0x10))
@@ -255,7 +264,9 @@ func TestOtherToolsReadCaptures(t *testing.T) {
 	}
 	at := time.Unix(1_700_000_000, 123456789)
 	for i, f := range [][]byte{segment("S"), segment6("SF"), segment("A")[:61]} {
-		s := PacketSample{At: at, Verdict: verdicts[1+i], action: uint64(1 + i), Reason: lb.XDPBadFlags, Ifindex: 3 + i%2, Length: 100, Frame: f}
+		s := PacketSample{
+			At: at, Verdict: verdicts[1+i], action: uint64(1 + i), Reason: lb.XDPBadFlags, Ifindex: 3 + i%2, Length: 100, Frame: f,
+		}
 		if err := p.Write(s); err != nil {
 			t.Fatal(err)
 		}
@@ -273,7 +284,8 @@ func TestOtherToolsReadCaptures(t *testing.T) {
 	if n, _ := r.Interface(1); n.Name != "eth1" || n.SnapLength != 256 || r.NInterfaces() != 2 {
 		t.Errorf("interface %+v of %d", n, r.NInterfaces())
 	}
-	if !bytes.Contains(file.Bytes(), []byte("drop xdp_bad_flags")) || !bytes.Contains(file.Bytes(), binary.LittleEndian.AppendUint64([]byte{7, 0, 9, 0, 2}, 1)) {
+	if !bytes.Contains(file.Bytes(), []byte("drop xdp_bad_flags")) ||
+		!bytes.Contains(file.Bytes(), binary.LittleEndian.AppendUint64([]byte{7, 0, 9, 0, 2}, 1)) {
 		t.Error("the verdict is not in it")
 	}
 	tcpdump, err := exec.LookPath("tcpdump")
@@ -282,7 +294,8 @@ func TestOtherToolsReadCaptures(t *testing.T) {
 	}
 	path := filepath.Join(t.TempDir(), "capture.pcapng")
 	os.WriteFile(path, file.Bytes(), 0o644)
-	if out, err := exec.Command(tcpdump, "-nr", path).CombinedOutput(); err != nil || !strings.Contains(string(out), "192.0.2.10.80: Flags [S]") {
+	if out, err := exec.Command(tcpdump, "-nr", path).CombinedOutput(); err != nil ||
+		!strings.Contains(string(out), "192.0.2.10.80: Flags [S]") {
 		t.Errorf("tcpdump: %v\n%s", err, out)
 	}
 }
@@ -296,7 +309,8 @@ func TestACaptureHasBounds(t *testing.T) {
 		"no packets": func(c *Capture) { c.Packets = 0 }, "too many": func(c *Capture) { c.Packets = MaxCaptured + 1 },
 		"no time": func(c *Capture) { c.For = 0 }, "for ever": func(c *Capture) { c.For = time.Hour },
 		"too little of each": func(c *Capture) { c.Snaplen = 14 }, "too much": func(c *Capture) { c.Snaplen = 9000 },
-		"a verdict that is none": func(c *Capture) { c.Verdict = "lost" }, "a reason that is none": func(c *Capture) { c.Reason = lb.NoRoute },
+		"a verdict that is none": func(c *Capture) { c.Verdict = "lost" },
+		"a reason that is none":  func(c *Capture) { c.Reason = lb.NoRoute },
 	} {
 		c := good
 		edit(&c)

@@ -43,5 +43,6 @@ func (k *kernel) narrow(index uint32, p *bpf.Peer, now uint64) (note string) {
 		return ""
 	}
 	p.MTU = uint16(path.MTU)
-	return fmt.Sprintf("a router on the path to peer %s forwards packets of at most %d bytes", netip.AddrFrom16(p.Address).Unmap(), path.MTU)
+	return fmt.Sprintf("a router on the path to peer %s forwards packets of at most %d bytes",
+		netip.AddrFrom16(p.Address).Unmap(), path.MTU)
 }

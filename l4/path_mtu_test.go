@@ -133,9 +133,11 @@ func TestICMPWithoutTheTagIsIgnored(t *testing.T) {
 		{"about another port", with(good, quoted+22, 77), pass, lb.XDPNotVIP},
 		{"the packet would have fitted", complaint(sent, 1500, 548), pass, lb.XDPNotVIP},
 		{"host unreachable", with(good, 14+20+1, 1), pass, lb.XDPNotVIP},
-		{"a ping to the node", frame(eth(v4), ip4(client4, "10.0.0.1", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), pass, lb.XDPNotVIP},
+		{"a ping to the node", frame(eth(v4), ip4(client4, "10.0.0.1", layers.IPProtocolICMPv4),
+			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), pass, lb.XDPNotVIP},
 	} {
-		if verdict, reason, out := r.run(c.frame); verdict != c.verdict || reason != c.reason || verdict == pass && !bytes.Equal(out, c.frame) {
+		if verdict, reason, out := r.run(c.frame); verdict != c.verdict || reason != c.reason ||
+			verdict == pass && !bytes.Equal(out, c.frame) {
 			t.Errorf("%s: verdict %d for %s, want %d for %s", c.sentence, verdict, reason, c.verdict, c.reason)
 		}
 	}

@@ -120,7 +120,8 @@ func ipPacket(from, to netip.Addr, protocol, ttl byte, payload []byte) []byte {
 	if to.Is6() {
 		return slices.Concat([]byte{0x60, 0, 0, 0}, lengthOf(len(payload)), []byte{protocol, ttl}, from.AsSlice(), to.AsSlice(), payload)
 	}
-	header := slices.Concat([]byte{0x45, 0}, lengthOf(20+len(payload)), []byte{0, 0, 0x40, 0, ttl, protocol, 0, 0}, from.AsSlice(), to.AsSlice())
+	header := slices.Concat([]byte{0x45, 0}, lengthOf(20+len(payload)), []byte{0, 0, 0x40, 0, ttl, protocol, 0, 0},
+		from.AsSlice(), to.AsSlice())
 	binary.BigEndian.PutUint16(header[10:], internetChecksum(header))
 	return append(header, payload...)
 }

@@ -164,7 +164,8 @@ func (p pins) maps(spec *ebpf.CollectionSpec) (map[string]*ebpf.Map, error) {
 		}
 		pinned[name] = m
 		if err := s.Compatible(m); err != nil {
-			return pinned, fmt.Errorf("the map pinned as %s belongs to another build of lbd (remove it with lbd detach): %w", p.mapPath(name), err)
+			return pinned, fmt.Errorf("the map pinned as %s belongs to another build of lbd (remove it with lbd detach): %w",
+				p.mapPath(name), err)
 		}
 	}
 	return pinned, nil
@@ -184,14 +185,18 @@ func (p pins) pinMaps(k *kernel, pinned map[string]*ebpf.Map) error {
 
 func (k *kernel) maps() map[string]*ebpf.Map {
 	return map[string]*ebpf.Map{
-		tableNode: k.Node, tableRows: k.Rows, tablePeers: k.Peers, tablePeerIndex: k.PeerIndex, tableQUIC: k.QuicSettings, tableQUICNodes: k.QuicNodes,
+		tableNode: k.Node, tableRows: k.Rows, tablePeers: k.Peers, tablePeerIndex: k.PeerIndex,
+		tableQUIC: k.QuicSettings, tableQUICNodes: k.QuicNodes,
 		tableVIPs: k.Vips, tableVIPTable: k.VipTable, tableBinds: k.Binds, tableSlots: k.Slots, tableHolders: k.Holders,
 		"quic_copies": k.QuicCopies, "counters": k.Counters, "clock": k.Clock, "scratch": k.Scratch,
-		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings, tableSources: k.Sources, "listed": k.Listed, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
+		tableServices: k.Services, tableBackends: k.Objects.Backends, tableRings: k.Objects.Rings,
+		tableSources: k.Sources, "listed": k.Listed, tableLimits: k.Limits, "senders": k.Senders, "icmp_sent": k.IcmpSent,
 		"links": k.Links, "flows": k.Flows, "traffic": k.Traffic,
-		tableHosts: k.Hosts, "backend_macs": k.BackendMacs, "orders": k.Orders, "accounts": k.Accounts, "message": k.Message, "agent": k.Agent,
+		tableHosts: k.Hosts, "backend_macs": k.BackendMacs, "orders": k.Orders, "accounts": k.Accounts,
+		"message": k.Message, "agent": k.Agent,
 		"beacons": k.Beacons, "supervised_at": k.SupervisedAt, "handshakes": k.Handshakes,
-		"path_mtus": k.PathMtus, "parts": k.Parts, "loop_heartbeat": k.LoopHeartbeat, "view_mismatch": k.ViewMismatch, "allowance": k.Allowance, "neighbour_replies": k.NeighbourReplies,
+		"path_mtus": k.PathMtus, "parts": k.Parts, "loop_heartbeat": k.LoopHeartbeat, "view_mismatch": k.ViewMismatch,
+		"allowance": k.Allowance, "neighbour_replies": k.NeighbourReplies,
 		"nat_table": k.NatTable, "nat_key": k.NatKey, "backend_ports": k.BackendPorts,
 		"sample": k.Sample, "drops_sampled": k.DropsSampled, "filter": k.Filter, "drops": k.Drops, "captures": k.Captures,
 	}

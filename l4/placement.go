@@ -74,7 +74,8 @@ func (d *Datapath) placeFinders(before map[int]bool) {
 		}
 		lacked, err := d.attach.attachNeighbourFinder(l, d.kernel.FindNeighbour)
 		if err != nil {
-			d.placed.note(fmt.Errorf("attach to traffic control on %s, which before Linux 6.6 needs the kernel modules sch_ingress and cls_bpf: %w",
+			d.placed.note(fmt.Errorf("attach to traffic control on %s, "+
+				"which before Linux 6.6 needs the kernel modules sch_ingress and cls_bpf: %w",
 				attrs.Name, err))
 			continue
 		}

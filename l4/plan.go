@@ -289,9 +289,13 @@ func (p *planner) addressProblems(s steering.Steering) (problems []string) {
 		switch {
 		case m.Name == s.Self:
 		case p.otherVersion(m):
-			problems = append(problems, fmt.Sprintf("member %s has the address %s, but this node has %s: nodes with different IP versions cannot forward packets to each other (node.address)", m.Name, m.Address, p.address))
+			problems = append(problems,
+				fmt.Sprintf("member %s has the address %s, but this node has %s: "+
+					"nodes with different IP versions cannot forward packets to each other (node.address)", m.Name, m.Address, p.address))
 		case m.Address.Unmap() == p.address:
-			problems = append(problems, fmt.Sprintf("member %s has the same address as this node, %s, so packets can reach the wrong node (node.address)", m.Name, p.address))
+			problems = append(problems,
+				fmt.Sprintf("member %s has the same address as this node, %s, so packets can reach the wrong node (node.address)",
+					m.Name, p.address))
 		}
 	}
 	return problems

@@ -116,7 +116,9 @@ func numbersOf(have tables) map[steering.VIP]uint32 {
 		ports := have.vips[e.VIP]
 		for _, p := range ports.Port[:ports.Ports] {
 			if p.Service != 0 {
-				numbers[steering.VIP{Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: lb.Protocol(p.Protocol)}] = uint32(p.Service)
+				numbers[steering.VIP{
+					Addr: e.Address.Addr(), Port: binary.BigEndian.Uint16(p.Port[:]), Protocol: lb.Protocol(p.Protocol),
+				}] = uint32(p.Service)
 			}
 		}
 	}
@@ -134,7 +136,9 @@ func inverseBackends(have map[uint32]backend) map[backend]uint32 {
 }
 
 func serviceOf(s steering.SteeredService, fragments bool) bpf.Service {
-	out := bpf.Service{Forward: map[string]uint8{"ipip": bpf.ForwardIPIP, "gue": bpf.ForwardGUE, "l2": bpf.ForwardL2, "nat": bpf.ForwardNAT}[s.Forward]}
+	out := bpf.Service{
+		Forward: map[string]uint8{"ipip": bpf.ForwardIPIP, "gue": bpf.ForwardGUE, "l2": bpf.ForwardL2, "nat": bpf.ForwardNAT}[s.Forward],
+	}
 	if s.ByClient || fragments { // both select the backend without ports
 		out.Flags |= bpf.ServiceByClient
 	}

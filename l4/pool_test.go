@@ -215,7 +215,8 @@ func zero(m *ebpf.Map) error {
 		keys, values unsafe.Pointer
 		count, fd    uint32
 	}{keys: unsafe.Pointer(&keys[0]), values: unsafe.Pointer(&zeros[0]), count: m.MaxEntries(), fd: uint32(m.FD())}
-	if _, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_MAP_UPDATE_BATCH, uintptr(unsafe.Pointer(&batch)), unsafe.Sizeof(batch)); errno != 0 {
+	if _, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_MAP_UPDATE_BATCH, uintptr(unsafe.Pointer(&batch)),
+		unsafe.Sizeof(batch)); errno != 0 {
 		return errno
 	}
 	return nil

@@ -78,7 +78,8 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 		{"another network", from("203.0.113.1", "A"), pass, lb.XDPLocal},
 		{"a blocked IPv6 network", from6("2001:db8:bad::1"), drop, lb.XDPBlocked},
 		{"another IPv6 network", from6("2001:db8:900d::1"), pass, lb.XDPLocal},
-		{"no VIP: sources are not blocked there", frame(eth(v4), ip4("198.51.100.8", "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "S")), pass, lb.XDPNotVIP},
+		{"no VIP: sources are not blocked there",
+			frame(eth(v4), ip4("198.51.100.8", "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "S")), pass, lb.XDPNotVIP},
 	} {
 		if verdict, reason, _ := r.run(c.frame); verdict != c.verdict || reason != c.reason {
 			t.Errorf("%s: verdict %d for %s, want %d for %s", c.sentence, verdict, reason, c.verdict, c.reason)
@@ -121,7 +122,9 @@ func TestSourcesThatAreBlockedOrLimited(t *testing.T) {
 	if exempt[lb.XDPLocal] != 100 {
 		t.Errorf("an exempt source was limited: %v", exempt)
 	}
-	if many := count(60, func(i int) []byte { return from(netip.AddrFrom4([4]byte{203, 0, 114, byte(i)}).String(), "S") }); many[lb.XDPLocal] != 60 {
+	if many := count(60, func(i int) []byte {
+		return from(netip.AddrFrom4([4]byte{203, 0, 114, byte(i)}).String(), "S")
+	}); many[lb.XDPLocal] != 60 {
 		t.Errorf("others have limits of their own: %v", many)
 	}
 	r.apply(steeringOf(edge1))
@@ -174,7 +177,8 @@ func TestSendersOfLargePacketsGetAnICMPMessage(t *testing.T) {
 		checkTooBig(t, c.sentence, c.frame, out, c.l3, c.mtu)
 	}
 	quoted := frame(ip4("192.0.2.10", client4, layers.IPProtocolTCP), tcp(80, 40000, "A"), data(1400))
-	err := frame(eth(v4), ip4("203.0.113.1", "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, gopacket.Payload(quoted))
+	err := frame(eth(v4), ip4("203.0.113.1", "192.0.2.10", layers.IPProtocolICMPv4),
+		&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, gopacket.Payload(quoted))
 	if verdict, reason, _ := r.run(err); verdict != drop || reason != lb.XDPTooBig {
 		t.Errorf("an ICMP error that is too big: verdict %d for %s, but these must cause no message", verdict, reason)
 	}
@@ -213,7 +217,8 @@ func checkTooBig(t *testing.T, sentence string, sent, got []byte, l3, mtu int) {
 	icmp := got[l3+40:]
 	quoted := sent[l3 : l3+128]
 	pseudo := append(append([]byte{}, got[l3+8:l3+40]...), 0, 0, 0, byte(len(icmp)), 0, 0, 0, 58)
-	if headerSum(append(pseudo, icmp...)) != 0 || string(got[l3+8:l3+24]) != string(sent[l3+24:l3+40]) || string(got[l3+24:l3+40]) != string(sent[l3+8:l3+24]) {
+	if headerSum(append(pseudo, icmp...)) != 0 || string(got[l3+8:l3+24]) != string(sent[l3+24:l3+40]) ||
+		string(got[l3+24:l3+40]) != string(sent[l3+8:l3+24]) {
 		t.Errorf("%s: IP header % x, ICMP % x", sentence, got[l3:l3+40], icmp[:8])
 	}
 	if icmp[0] != 2 || icmp[1] != 0 || int(binary.BigEndian.Uint32(icmp[4:])) != mtu || string(icmp[8:]) != string(quoted) {

@@ -48,7 +48,10 @@ func quicProblems(s steering.Steering) (problems []string) {
 	for _, m := range s.Epochs[0].Members {
 		number := quicid.Node(s.QUICSecret, m.Name)
 		if other, taken := names[number]; taken {
-			problems = append(problems, fmt.Sprintf("members %s and %s have the same number in connection IDs, so their HTTP/3 connections can end when the members or a client's address change: rename one of them (node.name)", other, m.Name))
+			problems = append(problems,
+				fmt.Sprintf("members %s and %s have the same number in connection IDs, "+
+					"so their HTTP/3 connections can end when the members or a client's address change: rename one of them (node.name)",
+					other, m.Name))
 		}
 		names[number] = m.Name
 	}

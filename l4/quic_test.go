@@ -240,7 +240,8 @@ func TestNewQUICConnectionsHaveTheRowsOfOtherDatagrams(t *testing.T) {
 		other.apply(plain)
 		for port := range 20 {
 			initial := longHeader(data(8))
-			for _, f := range [][]byte{quicFrame(port, initial), frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolUDP), udp(port, 443), initial)} {
+			for _, f := range [][]byte{quicFrame(port, initial),
+				frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolUDP), udp(port, 443), initial)} {
 				got, _ := r.receiver(t, f)
 				if want, _ := other.receiver(t, f); got != want || !got.IsValid() {
 					t.Errorf("port %d, fragments to %v: to %s, want %s", port, fragments, got, want)

@@ -147,7 +147,8 @@ func (d *Datapath) followPaths() {
 	if err := d.limitSegments(); err != nil {
 		d.upkeep.problems = append(d.upkeep.problems, err.Error())
 	} else if d.mss != before {
-		d.repaired("MSS", fmt.Sprintf("changed the limit from %d to %d bytes (0 means no limit), because an MTU has changed", before, d.mss))
+		d.repaired("MSS",
+			fmt.Sprintf("changed the limit from %d to %d bytes (0 means no limit), because an MTU has changed", before, d.mss))
 	}
 }
 

@@ -163,7 +163,8 @@ func (d *Datapath) serviceSamples() (samples []stats.Sample) {
 				stats.Sample{Name: "lbd_service_connections_total", Labels: labels, Value: float64(got.Connections)},
 				stats.Sample{Name: "lbd_service_share", Labels: labels, Gauge: true, Value: float64(share[uint64(n)]) / steering.Rows})
 			if s.IsNAT() {
-				samples = append(samples, stats.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.lastCounts().open[n])})
+				samples = append(samples,
+					stats.Sample{Name: "lbd_service_flows", Labels: labels, Gauge: true, Value: float64(d.flows.lastCounts().open[n])})
 			}
 		}
 	}

@@ -126,7 +126,8 @@ func TestRowsNeverChange(t *testing.T) {
 
 func TestTheLogarithmFallsAsTheHashRises(t *testing.T) {
 	log := logs()
-	for i, hash := range []uint64{1, 2, 3, 1 << 20, 1<<20 + 1, 1 << 52, 1<<53 - 1, 1 << 63, 1<<63 + 1<<52, math.MaxUint64 - 1<<40, math.MaxUint64} {
+	for i, hash := range []uint64{1, 2, 3, 1 << 20, 1<<20 + 1, 1 << 52, 1<<53 - 1, 1 << 63, 1<<63 +
+		1<<52, math.MaxUint64 - 1<<40, math.MaxUint64} {
 		got := float64(log.minus(hash)) / (1 << 32)
 		want := -math.Log2(float64(hash) / (1 << 64))
 		if math.Abs(got-want) > 1e-7 {
@@ -261,12 +262,14 @@ func TestRowsOfThreeThirtyAndThreeHundredNodes(t *testing.T) {
 			built = min(built, time.Since(began))
 		}
 		t.Logf("%d nodes: %+.1f to %+.1f %% of an even share; one leaves: %.2f %% of the rows move, its own are %.2f %%; one comes: %.2f %%; built in %v at best",
-			c.nodes, 100*(float64(least)/even-1), 100*(float64(most)/even-1), 100*float64(gone)/steering.Rows, 100*float64(counts[0])/steering.Rows, 100*float64(came)/steering.Rows, built.Round(10*time.Microsecond))
+			c.nodes, 100*(float64(least)/even-1), 100*(float64(most)/even-1), 100*float64(gone)/steering.Rows,
+			100*float64(counts[0])/steering.Rows, 100*float64(came)/steering.Rows, built.Round(10*time.Microsecond))
 		if float64(most) > (1+c.most)*even || float64(least) < (1-c.most)*even {
 			t.Errorf("%d nodes have %d to %d rows, %.0f are even", c.nodes, least, most, even)
 		}
 		if gone != counts[0] || needlessGone+needlessCame != 0 {
-			t.Errorf("%d nodes: one with %d rows left, and %d moved; %d and %d needlessly", c.nodes, counts[0], gone, needlessGone, needlessCame)
+			t.Errorf("%d nodes: one with %d rows left, and %d moved; %d and %d needlessly",
+				c.nodes, counts[0], gone, needlessGone, needlessCame)
 		}
 	}
 }

@@ -53,10 +53,14 @@ func TestARowInTransitionSendsSYNsToThePreviousOwner(t *testing.T) {
 		flags    byte
 		extra    []netip.Addr
 	}{
-		{"current owner: the previous one gets the SYN first, then this node", [][]steering.Member{one, two}, inTransition, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
-		{"previous owner without the half-open connection: on to the current owner", [][]steering.Member{two, one}, inTransition, false, redirect, lb.XDPForwarded, edge2, 0, nil},
-		{"neither owner is this node", [][]steering.Member{three, two}, inTransition, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
-		{"a previous owner that is down gets no SYN", [][]steering.Member{one, two}, inTransition, true, pass, lb.XDPLocal, steering.Member{}, 0, nil},
+		{"current owner: the previous one gets the SYN first, then this node", [][]steering.Member{one, two},
+			inTransition, false, redirect, lb.XDPSent, edge2, 1, []netip.Addr{edge1.Address}},
+		{"previous owner without the half-open connection: on to the current owner", [][]steering.Member{two, one},
+			inTransition, false, redirect, lb.XDPForwarded, edge2, 0, nil},
+		{"neither owner is this node", [][]steering.Member{three, two}, inTransition, false, redirect,
+			lb.XDPSent, edge2, 1, []netip.Addr{edge3.Address}},
+		{"a previous owner that is down gets no SYN", [][]steering.Member{one, two}, inTransition,
+			true, pass, lb.XDPLocal, steering.Member{}, 0, nil},
 		{"the transition is over", [][]steering.Member{one, two}, over, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
 		{"there is no previous owner", [][]steering.Member{one}, inTransition, false, pass, lb.XDPLocal, steering.Member{}, 0, nil},
 	} {
@@ -72,7 +76,8 @@ func TestARowInTransitionSendsSYNsToThePreviousOwner(t *testing.T) {
 		if verdict != redirect {
 			continue
 		}
-		if o := readOuter(t, out); o.to != c.to.Address || o.flags != c.flags || len(o.extra) != len(c.extra) || len(o.extra) > 0 && o.extra[0] != c.extra[0] {
+		if o := readOuter(t, out); o.to != c.to.Address || o.flags != c.flags || len(o.extra) != len(c.extra) ||
+			len(o.extra) > 0 && o.extra[0] != c.extra[0] {
 			t.Errorf("%s: sent to %s, flags %#x, then %v", c.sentence, o.to, o.flags, o.extra)
 		}
 	}
@@ -111,12 +116,17 @@ func TestUnknownSegmentsAreDroppedWhileRowsConverge(t *testing.T) {
 		{"our row, an RST", [][]steering.Member{set(edge2)}, segment("R"), drop, lb.XDPConverging, lb.XDPLocal},
 		{"our row, and the socket is here", [][]steering.Member{set(edge2)}, known, pass, lb.XDPFound, lb.XDPLocal},
 		{"our row, a SYN", [][]steering.Member{set(edge2)}, segment("S"), pass, lb.XDPLocal, lb.XDPLocal},
-		{"from a peer as the one owner, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x10), drop, lb.XDPConverging, lb.XDPReceived},
-		{"from a peer as the one owner, and the socket is here", [][]steering.Member{set(edge2)}, tunnelled(known, 0x10), pass, lb.XDPReceived, lb.XDPReceived},
-		{"from a peer as the last, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x21, edge2), drop, lb.XDPConverging, lb.XDPNoSocket},
+		{"from a peer as the one owner, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x10),
+			drop, lb.XDPConverging, lb.XDPReceived},
+		{"from a peer as the one owner, and the socket is here", [][]steering.Member{set(edge2)},
+			tunnelled(known, 0x10), pass, lb.XDPReceived, lb.XDPReceived},
+		{"from a peer as the last, no socket", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x21, edge2),
+			drop, lb.XDPConverging, lb.XDPNoSocket},
 		{"from a peer, a SYN", [][]steering.Member{set(edge2)}, tunnelled(segment("S"), 0x10), pass, lb.XDPReceived, lb.XDPReceived},
-		{"a previous owner still gets the segment", [][]steering.Member{set(edge2), set(edge3)}, unknown, redirect, lb.XDPForwarded, lb.XDPForwarded},
-		{"a hop before the last still forwards", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x20, edge3), redirect, lb.XDPForwarded, lb.XDPForwarded},
+		{"a previous owner still gets the segment", [][]steering.Member{set(edge2), set(edge3)},
+			unknown, redirect, lb.XDPForwarded, lb.XDPForwarded},
+		{"a hop before the last still forwards", [][]steering.Member{set(edge2)}, tunnelled(unknown, 0x20, edge3),
+			redirect, lb.XDPForwarded, lb.XDPForwarded},
 	} {
 		r.apply(steeringOf(edge2, c.epochs...)).convergingNow()
 		f := bytes.Clone(c.frame)
@@ -230,12 +240,17 @@ func TestAPartiallyDeployedVIPIsServedByTheReceivingNode(t *testing.T) {
 		extra    []netip.Addr
 	}{
 		{"a SYN of another's row", here(steeringOf(edge1, set(edge2))), segment("S"), pass, lb.XDPLocalOnly, steering.Member{}, nil},
-		{"a datagram of another's row", here(steeringOf(edge1, set(edge2))), frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)), pass, lb.XDPLocalOnly, steering.Member{}, nil},
+		{"a datagram of another's row", here(steeringOf(edge1, set(edge2))),
+			frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)),
+			pass, lb.XDPLocalOnly, steering.Member{}, nil},
 		{"a segment whose socket is here", here(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, steering.Member{}, nil},
-		{"a segment of an older connection goes to the row's owner", here(steeringOf(edge1, set(edge2))), unknown, redirect, lb.XDPForwarded, edge2, nil},
+		{"a segment of an older connection goes to the row's owner", here(steeringOf(edge1, set(edge2))),
+			unknown, redirect, lb.XDPForwarded, edge2, nil},
 		{"also with a previous owner", here(steeringOf(edge1, set(edge2), set(edge3))), unknown, redirect, lb.XDPForwarded, edge2, nil},
-		{"all members serve it again: a SYN goes to the owner", before(steeringOf(edge1, set(edge2))), segment("S"), redirect, lb.XDPSent, edge2, nil},
-		{"connections from before are found on this node", before(steeringOf(edge1, set(edge2))), known, pass, lb.XDPFound, steering.Member{}, nil},
+		{"all members serve it again: a SYN goes to the owner", before(steeringOf(edge1, set(edge2))),
+			segment("S"), redirect, lb.XDPSent, edge2, nil},
+		{"connections from before are found on this node", before(steeringOf(edge1, set(edge2))),
+			known, pass, lb.XDPFound, steering.Member{}, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(c.frame)
 		if verdict != c.verdict || reason != c.reason {
@@ -280,16 +295,23 @@ func TestAWithdrawnVIPIsServedByTheFailoverOwner(t *testing.T) {
 		reason   lb.Reason
 		to       []steering.Member
 	}{
-		{"a SYN of our row", away(steeringOf(edge1, most(edge1)), edge2.Name), segment("S"), redirect, lb.XDPSent, []steering.Member{edge2}},
-		{"a SYN of a row whose owner also lacks the VIP", away(steeringOf(edge1, most(edge3)), edge2.Name), segment("S"), redirect, lb.XDPSent, []steering.Member{edge2}},
-		{"a SYN of a row whose owner serves it", away(steeringOf(edge1, most(edge3)), edge2.Name, edge3.Name), segment("S"), redirect, lb.XDPSent, []steering.Member{edge3}},
+		{"a SYN of our row", away(steeringOf(edge1, most(edge1)), edge2.Name), segment("S"), redirect,
+			lb.XDPSent, []steering.Member{edge2}},
+		{"a SYN of a row whose owner also lacks the VIP", away(steeringOf(edge1, most(edge3)), edge2.Name),
+			segment("S"), redirect, lb.XDPSent, []steering.Member{edge2}},
+		{"a SYN of a row whose owner serves it", away(steeringOf(edge1, most(edge3)), edge2.Name, edge3.Name),
+			segment("S"), redirect, lb.XDPSent, []steering.Member{edge3}},
 		{"a SYN, and no member serves the VIP", away(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
 		{"a segment whose socket is here", away(steeringOf(edge1, most(edge1)), edge2.Name), known, pass, lb.XDPFound, nil},
-		{"a segment of a connection on the failover owner", away(steeringOf(edge1, most(edge1)), edge2.Name), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
-		{"or on the owner of the row", away(steeringOf(edge1, most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
-		{"or on the previous owner", away(steeringOf(edge1, most(edge1), most(edge3)), edge2.Name), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
+		{"a segment of a connection on the failover owner", away(steeringOf(edge1, most(edge1)), edge2.Name),
+			unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
+		{"or on the owner of the row", away(steeringOf(edge1, most(edge3)), edge2.Name), unknown,
+			redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
+		{"or on the previous owner", away(steeringOf(edge1, most(edge1), most(edge3)), edge2.Name),
+			unknown, redirect, lb.XDPForwarded, []steering.Member{edge2, edge3}},
 		{"the VIP is back: a SYN of this node's row", before(steeringOf(edge1, most(edge1))), segment("S"), pass, lb.XDPLocal, nil},
-		{"connections of the failover owner are found there", before(steeringOf(edge1, most(edge1))), unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
+		{"connections of the failover owner are found there", before(steeringOf(edge1, most(edge1))),
+			unknown, redirect, lb.XDPForwarded, []steering.Member{edge2}},
 		{"and those of this node are found here", before(steeringOf(edge1, most(edge1))), known, pass, lb.XDPFound, nil},
 	} {
 		verdict, reason, out := r.apply(c.steering).run(bytes.Clone(c.frame))
@@ -315,7 +337,8 @@ func TestAWithdrawnVIPIsServedByTheFailoverOwner(t *testing.T) {
 // question returns a heartbeat request to edge-2.
 func question(from netip.Addr, n uint32) []byte {
 	p := &prober{tags: []uint32{0xfeedface}, view: 77}
-	return frame(eth(v4), &layers.IPv4{Version: 4, TTL: 64, Protocol: layers.IPProtocolUDP, SrcIP: from.AsSlice(), DstIP: edge2.Address.AsSlice()},
+	return frame(eth(v4),
+		&layers.IPv4{Version: 4, TTL: 64, Protocol: layers.IPProtocolUDP, SrcIP: from.AsSlice(), DstIP: edge2.Address.AsSlice()},
 		udp(45678, bpf.TunnelPort), gopacket.Payload(p.request(n)))
 }
 
@@ -362,7 +385,8 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 		}
 		p := gopacket.NewPacket(out, layers.LayerTypeEthernet, gopacket.Default)
 		ip, u := p.Layer(layers.LayerTypeIPv4).(*layers.IPv4), p.Layer(layers.LayerTypeUDP).(*layers.UDP)
-		if ip == nil || u == nil || headerSum(out[14:34]) != 0 || !ip.SrcIP.Equal(edge2.Address.AsSlice()) || !ip.DstIP.Equal(edge1.Address.AsSlice()) ||
+		if ip == nil || u == nil || headerSum(out[14:34]) != 0 || !ip.SrcIP.Equal(edge2.Address.AsSlice()) ||
+			!ip.DstIP.Equal(edge1.Address.AsSlice()) ||
 			ip.TOS != 0xc0 || u.SrcPort != bpf.TunnelPort || u.DstPort != 45678 || u.Checksum != 0 {
 			t.Fatalf("answered by % x", out)
 		}
@@ -373,7 +397,8 @@ func TestHeartbeatsAreAnsweredInXDP(t *testing.T) {
 		p1.receive(edge2.Address, out[42:62])
 		return p1.peers[edge2.Address]
 	}
-	if l := answer(); !l.replied || l.missed != 0 || l.view != binary.BigEndian.Uint16(r.have.node.View[:]) || l.heartbeat != (steering.Heartbeat{View: l.view}) {
+	if l := answer(); !l.replied || l.missed != 0 || l.view != binary.BigEndian.Uint16(r.have.node.View[:]) ||
+		l.heartbeat != (steering.Heartbeat{View: l.view}) {
 		t.Errorf("there was no heartbeat yet: %+v", l)
 	}
 	r.loopsRan(uint64(3 * time.Second))

@@ -217,8 +217,10 @@ func (d *Datapath) silentNotes() (notes []string) {
 		for _, b := range s.Backends {
 			target := agentTarget{b.Address, netip.AddrPortFrom(s.VIP.Addr.Unmap(), s.VIP.Port)}
 			if b.TakesNew && s.VIP.Protocol == lb.TCP && d.searches.probes.hasFailed(target) {
-				notes = append(notes, fmt.Sprintf("service %s: %s answers no queries on UDP port %d, so connections can be lost if both the pool "+
-					"and their node change; run lbd agent there, and permit that port in both directions", s.Name, b.Address, bpf.TunnelPort))
+				notes = append(notes,
+					fmt.Sprintf("service %s: %s answers no queries on UDP port %d, so connections can be lost if both the pool "+
+						"and their node change; run lbd agent there, and permit that port in both directions",
+						s.Name, b.Address, bpf.TunnelPort))
 				break
 			}
 		}

@@ -34,7 +34,8 @@ func TestConnectionsOfServicesOutliveChangesOfPoolAndNode(t *testing.T) {
 	for _, host := range []int{21, 11, 12, 21} {
 		s.sendNewConnectionsTo(host)
 		for _, via := range []int{11, 12} {
-			s.ip(s.router, fmt.Sprint("route replace 192.0.2.10 via 10.0.7.", via), fmt.Sprint("route replace 2001:db8::10 via fd00:7::", via))
+			s.ip(s.router, fmt.Sprint("route replace 192.0.2.10 via 10.0.7.", via),
+				fmt.Sprint("route replace 2001:db8::10 via fd00:7::", via))
 			for _, one := range a.steering.Services {
 				e, err := s.client.DialEcho("tcp", netip.AddrPortFrom(one.VIP.Addr, one.VIP.Port), echoTimeout)
 				s.check(err)
@@ -43,7 +44,8 @@ func TestConnectionsOfServicesOutliveChangesOfPoolAndNode(t *testing.T) {
 			}
 			for i, e := range open {
 				if err := e.Exchange(500, echoTimeout); err != nil {
-					t.Fatalf("while host %d takes new connections, connection %d to %s through host %d: %v", host, i, e.RemoteAddr(), via, err)
+					t.Fatalf("while host %d takes new connections, connection %d to %s through host %d: %v",
+						host, i, e.RemoteAddr(), via, err)
 				}
 			}
 		}
@@ -66,7 +68,8 @@ func (s *lanSite) sendNewConnectionsTo(taker int) {
 			if one.VIP.Addr.Is6() {
 				address = prefix("fd00:7::%d/64", host).Addr()
 			}
-			one.Backends = append(one.Backends, steering.SteeredBackend{Address: address, Weight: 1, TakesNew: host == taker, KeepsFlows: true})
+			one.Backends = append(one.Backends,
+				steering.SteeredBackend{Address: address, Weight: 1, TakesNew: host == taker, KeepsFlows: true})
 		}
 		all = append(all, one)
 	}

@@ -129,7 +129,8 @@ func TestASearchFindsTheBackendOfAConnection(t *testing.T) {
 						want = aged(want)
 					}
 					if host != owner || !bytes.Equal(got[14:], want) || (f.queries == 0) != cached {
-						t.Errorf("%s by %s: host %d (%s) after %d queries, want %d:\n% x, want\n% x", f.vip, f.forward, host, reason, f.queries, owner, got, want)
+						t.Errorf("%s by %s: host %d (%s) after %d queries, want %d:\n% x, want\n% x",
+							f.vip, f.forward, host, reason, f.queries, owner, got, want)
 					}
 				}
 			}
@@ -156,7 +157,8 @@ func TestPacketsThatNoMessageCarriesFindTheirBackendWhenRepeated(t *testing.T) {
 	quoted := frame(ip4(vip, client4, layers.IPProtocolTCP), tcp(8443, 2, "A"))
 	for port, packet := range map[int][]byte{
 		1: frame(eth(v4), ip4(client4, vip, layers.IPProtocolTCP), tcp(1, 8443, "A"), data(1400)),
-		2: frame(eth(v4), ip4("203.0.113.1", vip, layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, gopacket.Payload(quoted)),
+		2: frame(eth(v4), ip4("203.0.113.1", vip, layers.IPProtocolICMPv4),
+			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(3, 4)}, gopacket.Payload(quoted)),
 	} {
 		f.serve(node, 0)
 		f.open(node, port)

@@ -125,7 +125,8 @@ func unwrap(t *testing.T, forward string, f []byte) (to netip.Addr, inner []byte
 	}
 	if forward == "gue" {
 		u := inner[:8]
-		if protocol != 17 || u[0] < 0xc0 || int(u[2])<<8|int(u[3]) != bpf.TunnelPort || int(u[4])<<8|int(u[5]) != len(inner) || u[6]|u[7] != 0 {
+		if protocol != 17 || u[0] < 0xc0 || int(u[2])<<8|int(u[3]) != bpf.TunnelPort ||
+			int(u[4])<<8|int(u[5]) != len(inner) || u[6]|u[7] != 0 {
 			t.Errorf("protocol %d, outer UDP header % x of %d bytes", protocol, u, len(inner))
 		}
 		g := inner[8:12]
@@ -277,7 +278,8 @@ func TestAFloodOfDatagramsEvictsNoSession(t *testing.T) {
 	for n, sent := 0, 0; sent < 2*bpf.FlowWays; n++ {
 		flood.Src = netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(n >> 24), byte(n >> 16)}), uint16(n))
 		if flowHash(seed, flood)%bpf.FlowBuckets == bucket {
-			r.backendOf(frame(eth(v4), ip4(flood.Src.Addr().String(), log4.Addr.String(), layers.IPProtocolUDP), udp(int(flood.Src.Port()), 514), data(30)))
+			r.backendOf(frame(eth(v4), ip4(flood.Src.Addr().String(), log4.Addr.String(), layers.IPProtocolUDP),
+				udp(int(flood.Src.Port()), 514), data(30)))
 			sent++
 		}
 	}
@@ -340,7 +342,9 @@ func TestABackendOfWeight0KeepsItsClientsAndGetsNoOthers(t *testing.T) {
 	r := newRig(t, edge1)
 	hosts := func(network string) (all []string) {
 		for client := range 30 {
-			all = append(all, r.backendOf(frame(eth(v4), ip4(fmt.Sprint(network, client), web4.Addr.String(), layers.IPProtocolTCP), tcp(1, int(web4.Port), "S"))))
+			all = append(all,
+				r.backendOf(frame(eth(v4), ip4(fmt.Sprint(network, client), web4.Addr.String(), layers.IPProtocolTCP),
+					tcp(1, int(web4.Port), "S"))))
 		}
 		return all
 	}
@@ -424,11 +428,18 @@ func TestPacketsThatAServiceCannotSend(t *testing.T) {
 		{"no backend at all", service(web4, "ipip"), nil, to(web4, 1, "A"), drop, lb.XDPNoBackend},
 		{"its TTL is used up", service(web4, "gue", b1), nil, expired, drop, lb.XDPHopLimit},
 		{"the frame is not whole", service(web4, "ipip", b1), nil, cut(to(web4, 1, "S"), 14+20+20+5), drop, lb.XDPShort},
-		{"the backend is this node", service(web4, "ipip", b1), func(b *bpf.Backend) { b.Flags |= bpf.BackendHere }, to(web4, 1, "S"), pass, lb.XDPServedHere},
+		{"the backend is this node", service(web4, "ipip", b1), func(b *bpf.Backend) { b.Flags |= bpf.BackendHere },
+			to(web4, 1, "S"), pass, lb.XDPServedHere},
 		{"no route", service(web4, "ipip", b1), func(b *bpf.Backend) { b.ValidUntil = 0 }, to(web4, 1, "S"), pass, lb.XDPUnresolved},
-		{"a bridge, encapsulated: the kernel sends", service(web4, "gue", b1), func(b *bpf.Backend) { b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel }, to(web4, 1, "S"), pass, lb.XDPUnresolved},
-		{"a bridge, by MAC address", service(web4, "l2", b1), func(b *bpf.Backend) { b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel }, to(web4, 1, "S"), pass, lb.XDPUnresolved},
-		{"back where it came from, with XDP_TX", service(web4, "l2", b1), func(b *bpf.Backend) { b.Flags, b.Ifindex = b.Flags|bpf.BackendBounce, 1 }, to(web4, 1, "S"), bounce, lb.XDPServed},
+		{"a bridge, encapsulated: the kernel sends", service(web4, "gue", b1), func(b *bpf.Backend) {
+			b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel
+		}, to(web4, 1, "S"), pass, lb.XDPUnresolved},
+		{"a bridge, by MAC address", service(web4, "l2", b1), func(b *bpf.Backend) {
+			b.ValidUntil, b.Flags = 0, b.Flags|bpf.BackendByKernel
+		}, to(web4, 1, "S"), pass, lb.XDPUnresolved},
+		{"back where it came from, with XDP_TX", service(web4, "l2", b1), func(b *bpf.Backend) {
+			b.Flags, b.Ifindex = b.Flags|bpf.BackendBounce, 1
+		}, to(web4, 1, "S"), bounce, lb.XDPServed},
 	} {
 		r.serve(c.service)
 		if c.edit != nil {
@@ -459,11 +470,14 @@ func TestTheNextDaemonAdoptsServices(t *testing.T) {
 	drained := service(web4, "gue", b1, b2)
 	drained.Backends[0].TakesNew = false
 	r.serve(drained, service(log6, "l2", s1))
-	found, err := (&kernel{Objects: r.Objects, rows: r.rows, node: r.node, peers: r.peers, vipTable: r.vipTable, backends: r.backends}).read()
+	found, err := (&kernel{
+		Objects: r.Objects, rows: r.rows, node: r.node, peers: r.peers, vipTable: r.vipTable, backends: r.backends,
+	}).read()
 	if err != nil {
 		t.Fatal(err)
 	}
-	want, err := (&planner{address: edge1.Address, owners: map[uint64][]int16{}, cookie: cookieOf}).plan(services(drained, service(log6, "l2", s1)), found)
+	want, err := (&planner{address: edge1.Address, owners: map[uint64][]int16{}, cookie: cookieOf}).plan(services(drained,
+		service(log6, "l2", s1)), found)
 	if err != nil {
 		t.Fatal(err)
 	}

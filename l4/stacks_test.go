@@ -243,7 +243,8 @@ func TestTheAgentAssignsItsVIPsAndRemovesOnlyItsOwn(t *testing.T) {
 	want := func(when string, has4, has6 bool) {
 		t.Helper()
 		out, err := s.backend.Command("ip", "address", "show", "dev", "lo").Output()
-		if err != nil || strings.Contains(string(out), vip4.Addr().String()) != has4 || strings.Contains(string(out), vip6.Addr().String()) != has6 {
+		if err != nil || strings.Contains(string(out), vip4.Addr().String()) != has4 ||
+			strings.Contains(string(out), vip6.Addr().String()) != has6 {
 			t.Errorf("%s: %v\n%s", when, err, out)
 		}
 	}

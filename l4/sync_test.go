@@ -161,7 +161,8 @@ func TestTheOrderOfWrites(t *testing.T) {
 		want     string
 	}{
 		{"everything is new", first, "+slots +binds +peers +peer_index +node +rows +routes +vips +vip_table"},
-		{"everything goes but our own address", steering.Steering{Self: "edge-1"}, "+node +rows -vip_table -vips -routes -peer_index -peers -binds -slots"},
+		{"everything goes but our own address", steering.Steering{Self: "edge-1"},
+			"+node +rows -vip_table -vips -routes -peer_index -peers -binds -slots"},
 	} {
 		want, err := p.plan(c.steering, have)
 		if err != nil {
@@ -225,7 +226,8 @@ func TestMembersWithConflictingAddressesAreSkipped(t *testing.T) {
 		}
 	}
 	problems := strings.Join(p.addressProblems(s), "\n")
-	for _, part := range []string{"member edge-6 has the address fd00::6, but this node has 10.0.0.1", "member edge-7 has the same address as this node, 10.0.0.1"} {
+	for _, part := range []string{"member edge-6 has the address fd00::6, but this node has 10.0.0.1",
+		"member edge-7 has the same address as this node, 10.0.0.1"} {
 		if !strings.Contains(problems, part) {
 			t.Errorf("the problems are %q, want %q", problems, part)
 		}

@@ -41,16 +41,25 @@ func TestOtherTrafficPassesUnchanged(t *testing.T) {
 		{"ARP", frame(eth(layers.EthernetTypeARP), data(28)), lb.XDPNotIP},
 		{"IPv4 to another address", frame(eth(v4), ip4(client4, "192.0.2.99", layers.IPProtocolTCP), tcp(1, 80, "S")), lb.XDPNotVIP},
 		{"IPv6 to another address", frame(eth(v6), ip6(client6, "2001:db8::99", layers.IPProtocolTCP), tcp(1, 80, "S")), lb.XDPNotVIP},
-		{"a fragment to another address", frame(eth(v4), &layers.IPv4{Version: 4, TTL: 9, Flags: layers.IPv4MoreFragments, Protocol: 6, SrcIP: net.IP{1, 1, 1, 1}, DstIP: net.IP{2, 2, 2, 2}}, data(64)), lb.XDPNotVIP},
+		{"a fragment to another address",
+			frame(eth(v4), &layers.IPv4{
+				Version: 4, TTL: 9, Flags: layers.IPv4MoreFragments, Protocol: 6, SrcIP: net.IP{1, 1, 1, 1}, DstIP: net.IP{2, 2, 2, 2},
+			}, data(64)), lb.XDPNotVIP},
 		{"an IPv4 header that is not whole", cut(segment("S"), 14+19), lb.XDPNotIP},
 		{"an IPv6 header that is not whole", cut(segment6("S"), 14+39), lb.XDPNotIP},
-		{"three VLAN tags", frame(eth(layers.EthernetTypeDot1Q), vlan(1, layers.EthernetTypeDot1Q), vlan(2, layers.EthernetTypeDot1Q), vlan(3, v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 80, "S")), lb.XDPNotIP},
-		{"TCP to a VIP's port that nothing serves", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 81, "S")), lb.XDPNoPort},
+		{"three VLAN tags", frame(eth(layers.EthernetTypeDot1Q), vlan(1, layers.EthernetTypeDot1Q),
+			vlan(2, layers.EthernetTypeDot1Q), vlan(3, v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP),
+			tcp(1, 80, "S")), lb.XDPNotIP},
+		{"TCP to a VIP's port that nothing serves",
+			frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(1, 81, "S")), lb.XDPNoPort},
 		{"UDP to a TCP port", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 80), data(4)), lb.XDPNoPort},
 		{"SCTP to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolSCTP), data(40)), lb.XDPNoPort},
-		{"ping to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), &layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), lb.XDPICMP},
-		{"ping to an IPv6 VIP", frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolICMPv6), &layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(128, 0)}, data(56)), lb.XDPICMP},
-		{"UDP to our address on another port", frame(eth(v4), ip4("10.0.0.2", "10.0.0.1", layers.IPProtocolUDP), udp(1, 6081), data(40)), lb.XDPNotVIP},
+		{"ping to a VIP", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4),
+			&layers.ICMPv4{TypeCode: layers.CreateICMPv4TypeCode(8, 0)}, data(56)), lb.XDPICMP},
+		{"ping to an IPv6 VIP", frame(eth(v6), ip6(client6, "2001:db8::10", layers.IPProtocolICMPv6),
+			&layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(128, 0)}, data(56)), lb.XDPICMP},
+		{"UDP to our address on another port",
+			frame(eth(v4), ip4("10.0.0.2", "10.0.0.1", layers.IPProtocolUDP), udp(1, 6081), data(40)), lb.XDPNotVIP},
 	} {
 		verdict, reason, out := r.run(c.frame)
 		if verdict != pass || reason != c.reason || !bytes.Equal(out, c.frame) {
@@ -84,8 +93,10 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 		reason   lb.Reason
 	}{
 		{"a TCP header that is not whole", cut(tcp4(), 14+20+19), lb.XDPShort},
-		{"a UDP header that is not whole", cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 53)), 14+20+7), lb.XDPShort},
-		{"an ICMP header that is not whole", cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), data(8)), 14+20+7), lb.XDPShort},
+		{"a UDP header that is not whole",
+			cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(1, 53)), 14+20+7), lb.XDPShort},
+		{"an ICMP header that is not whole",
+			cut(frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolICMPv4), data(8)), 14+20+7), lb.XDPShort},
 		{"a frame that is shorter than its packet says", cut(tcp4(), 14+20+20+5), lb.XDPShort},
 		{"version 5 in an IPv4 frame", edit(tcp4(), 14, 0x55), lb.XDPBadHeader},
 		{"an IPv4 header of four words", edit(tcp4(), 14, 0x44), lb.XDPBadHeader},
@@ -114,7 +125,9 @@ func TestMalformedPacketsToAVIPAreDropped(t *testing.T) {
 func TestRowsOfTheNodePassWithoutALookup(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, edge1)
-	for name, s := range map[string]steering.Steering{"without epochs": steeringOf(edge1), "as the one member": steeringOf(edge1, only(edge1))} {
+	for name, s := range map[string]steering.Steering{
+		"without epochs": steeringOf(edge1), "as the one member": steeringOf(edge1, only(edge1)),
+	} {
 		r.apply(s)
 		for _, f := range [][]byte{segment("S"), segment("A"), segment("FA"), segment("R"), segment6("S"), segment6("PA")} {
 			verdict, reason, out := r.run(f)
@@ -139,10 +152,16 @@ func TestEncapsulationToTheOwner(t *testing.T) {
 		{"a TCP Fast Open SYN, with its cookie and data, is a SYN", fastOpen(), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
 		{"an IPv4 segment", segment("A"), 14, tuple(lb.TCP, client4, 40000, "192.0.2.10", 80)},
 		{"an IPv6 SYN", segment6("S"), 14, tuple(lb.TCP, client6, 40000, "2001:db8::10", 80)},
-		{"a datagram", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)), 14, tuple(lb.UDP, client4, 9, "192.0.2.10", 53)},
-		{"any port", frame(eth(v4), ip4(client4, "192.0.2.11", layers.IPProtocolTCP), tcp(9, 4711, "S"), data(10)), 14, tuple(lb.TCP, client4, 9, "192.0.2.11", 4711)},
-		{"one VLAN tag", frame(eth(layers.EthernetTypeDot1Q), vlan(5, v4), ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)), 18, tuple(lb.TCP, client4, 9, "192.0.2.10", 80)},
-		{"two VLAN tags", frame(eth(layers.EthernetTypeQinQ), vlan(5, layers.EthernetTypeDot1Q), vlan(6, v6), ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)), 22, tuple(lb.TCP, client6, 9, "2001:db8::10", 80)},
+		{"a datagram", frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)),
+			14, tuple(lb.UDP, client4, 9, "192.0.2.10", 53)},
+		{"any port", frame(eth(v4), ip4(client4, "192.0.2.11", layers.IPProtocolTCP), tcp(9, 4711, "S"), data(10)),
+			14, tuple(lb.TCP, client4, 9, "192.0.2.11", 4711)},
+		{"one VLAN tag", frame(eth(layers.EthernetTypeDot1Q), vlan(5, v4),
+			ip4(client4, "192.0.2.10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)), 18, tuple(lb.TCP, client4, 9, "192.0.2.10", 80)},
+		{"two VLAN tags",
+			frame(eth(layers.EthernetTypeQinQ), vlan(5, layers.EthernetTypeDot1Q), vlan(6, v6),
+				ip6(client6, "2001:db8::10", layers.IPProtocolTCP), tcp(9, 80, "S"), data(10)),
+			22, tuple(lb.TCP, client6, 9, "2001:db8::10", 80)},
 	} {
 		verdict, reason, out := r.run(c.frame)
 		if verdict != redirect || reason != lb.XDPSent {
@@ -249,7 +268,10 @@ func TestTheOwnerDecapsulatesThePacket(t *testing.T) {
 	set := only(idle(edge1), edge2)
 	ingress := newRig(t, edge1).apply(steeringOf(edge1, set))
 	owner := newRig(t, edge2).apply(steeringOf(edge2, set))
-	for sentence, f := range map[string][]byte{"IPv4": segment("S"), "IPv6": segment6("A"), "a datagram": frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30))} {
+	for sentence, f := range map[string][]byte{
+		"IPv4": segment("S"), "IPv6": segment6("A"),
+		"a datagram": frame(eth(v4), ip4(client4, "192.0.2.10", layers.IPProtocolUDP), udp(9, 53), data(30)),
+	} {
 		_, _, sent := ingress.run(f)
 		verdict, reason, out := owner.run(sent)
 		if verdict != pass || reason != lb.XDPReceived {

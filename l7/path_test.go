@@ -61,7 +61,9 @@ func FuzzNormal(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in string) {
 		got := Normal(in)
 		path, _, _ := strings.Cut(got, "?")
-		if strings.HasPrefix(in, "/") && (strings.Contains(path+"/", "/../") || strings.Contains(path+"/", "/./") || strings.Contains(path, "//")) || Normal(got) != got {
+		if strings.HasPrefix(in, "/") &&
+			(strings.Contains(path+"/", "/../") || strings.Contains(path+"/", "/./") || strings.Contains(path, "//")) ||
+			Normal(got) != got {
 			t.Errorf("%q becomes %q", in, got)
 		}
 	})

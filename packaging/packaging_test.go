@@ -114,10 +114,13 @@ func TestSystemdMakesTheUsers(t *testing.T) {
 	if out, err := exec.Command(sysusers, "--root="+root, absolute(t, "lbd.sysusers")).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	if passwd := read(t, filepath.Join(root, "etc/passwd")); !regexp.MustCompile(`(?m)^lbd:x:\d+:\d+:Cirque load balancer:/var/lib/lbd:/usr/sbin/nologin$`).MatchString(passwd) {
+	if passwd := read(t,
+		filepath.Join(root,
+			"etc/passwd")); !regexp.MustCompile(`(?m)^lbd:x:\d+:\d+:Cirque load balancer:/var/lib/lbd:/usr/sbin/nologin$`).MatchString(passwd) {
 		t.Errorf("users: %s", passwd)
 	}
-	if groups := read(t, filepath.Join(root, "etc/group")); !strings.Contains(groups, "\nlbd-admin:x:") && !strings.HasPrefix(groups, "lbd-admin:x:") {
+	if groups := read(t, filepath.Join(root, "etc/group")); !strings.Contains(groups, "\nlbd-admin:x:") &&
+		!strings.HasPrefix(groups, "lbd-admin:x:") {
 		t.Errorf("groups: %s", groups)
 	}
 }
@@ -225,7 +228,10 @@ func TestTheVersionIsThatOfTheChangelog(t *testing.T) {
 		"0.2.0 - 2027-01-15": "0.2.0",
 	} {
 		root := t.TempDir() // not in a git repository
-		for name, text := range map[string]string{"CHANGELOG.md": "# Changelog\n\n## " + heading + "\n\n- a change\n\n## 0.1.0 - 2026-12-30\n", "packaging/version": read(t, "version")} {
+		for name, text := range map[string]string{
+			"CHANGELOG.md":      "# Changelog\n\n## " + heading + "\n\n- a change\n\n## 0.1.0 - 2026-12-30\n",
+			"packaging/version": read(t, "version"),
+		} {
 			if err := os.MkdirAll(filepath.Dir(filepath.Join(root, name)), 0o755); err != nil {
 				t.Fatal(err)
 			}
@@ -233,7 +239,8 @@ func TestTheVersionIsThatOfTheChangelog(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if out, err := exec.Command(filepath.Join(root, "packaging/version")).Output(); err != nil || strings.TrimSpace(string(out)) != want {
+		if out, err := exec.Command(filepath.Join(root, "packaging/version")).Output(); err != nil ||
+			strings.TrimSpace(string(out)) != want {
 			t.Errorf("%s: got %s, %v; want %s", heading, out, err, want)
 		}
 	}

@@ -65,7 +65,8 @@ func run(lbd string, rounds, attempts int) (err error) {
 	if err != nil {
 		return err
 	}
-	table.Row(own <= other/10, "CPU time per attempt of a banned client, ns", fmt.Sprint(own.Nanoseconds()), fmt.Sprint(other.Nanoseconds()),
+	table.Row(own <= other/10, "CPU time per attempt of a banned client, ns", fmt.Sprint(own.Nanoseconds()),
+		fmt.Sprint(other.Nanoseconds()),
 		fmt.Sprintf("%.3f", float64(own)/float64(other)), "0.10")
 	loaded, err := s.timeList()
 	if err != nil {
@@ -147,7 +148,8 @@ func (s *site) timeList() (time.Duration, error) {
 		fmt.Fprintf(list, "%d.%d.%d.%d\n", 11+rand.N(116), rand.N(256), rand.N(256), rand.N(256))
 	}
 	names, document := filepath.Join(s.Dir, "blocked.lst"), filepath.Join(s.Dir, "objects.yaml")
-	err := errors.Join(os.WriteFile(names, list.Bytes(), 0o600), os.WriteFile(document, fmt.Appendf(nil, "protect: { block: [{ file: %s }] }\n%s", names, objects), 0o600),
+	err := errors.Join(os.WriteFile(names, list.Bytes(), 0o600),
+		os.WriteFile(document, fmt.Appendf(nil, "protect: { block: [{ file: %s }] }\n%s", names, objects), 0o600),
 		rig.Until(context.Background(), patience, func() error { return s.first().Ctl("config", "adopt") }))
 	if err != nil {
 		return 0, err

@@ -70,7 +70,8 @@ func run() error {
 		return err
 	}
 	defer small.Stop()
-	table := driver.NewTable(slices.Concat([]string{"CPU time per request, µs"}, columns, []string{"lbd / best", "target", "lbd / older"})...)
+	table := driver.NewTable(slices.Concat([]string{"CPU time per request, µs"}, columns,
+		[]string{"lbd / best", "target", "lbd / older"})...)
 	for _, r := range rows {
 		if !only(r.name) {
 			continue

@@ -32,7 +32,9 @@ var attacks = []attack{
 	}},
 	{name: "MadeYouReset: HEADERS after the end", frame: func(l *rig.Link, i int) error {
 		open(l, i, true)
-		return l.WriteHeaders(http2.HeadersFrameParam{StreamID: number(i), BlockFragment: l.Fields("x", "y"), EndHeaders: true, EndStream: true})
+		return l.WriteHeaders(http2.HeadersFrameParam{
+			StreamID: number(i), BlockFragment: l.Fields("x", "y"), EndHeaders: true, EndStream: true,
+		})
 	}},
 	{name: "MadeYouReset: a stream that depends on itself", frame: func(l *rig.Link, i int) error {
 		open(l, i, true)

@@ -32,7 +32,8 @@ func newBystanders(r *rig.Running) (all bystanders) {
 			p.SetUnencryptedHTTP2(true)
 			addr = r.H2
 		}
-		all = append(all, rig.Probe{Client: &http.Client{Transport: &http.Transport{Protocols: &p}, Timeout: patience}, URL: "http://" + addr + "/"})
+		all = append(all,
+			rig.Probe{Client: &http.Client{Transport: &http.Transport{Protocols: &p}, Timeout: patience}, URL: "http://" + addr + "/"})
 	}
 	return all
 }

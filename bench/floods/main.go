@@ -60,7 +60,8 @@ func run(o options, only func(string) bool) error {
 		}
 	}
 	fmt.Println()
-	overloaded := driver.NewTable("overload", "offered", "successful/s", "rejected", "no response", "p99", "earlier clients: failed, p99", "")
+	overloaded := driver.NewTable("overload", "offered", "successful/s", "rejected", "no response",
+		"p99", "earlier clients: failed, p99", "")
 	for _, load := range overloads {
 		if !only("overload: " + load.name) {
 			continue

@@ -137,7 +137,9 @@ type earlierClients []rig.Probe
 
 func connect(addr string) (all earlierClients, err error) {
 	for range earlier {
-		all = append(all, rig.Probe{URL: "http://" + addr + "/", Client: &http.Client{Timeout: clientTimeout, Transport: &http.Transport{MaxConnsPerHost: 1}}})
+		all = append(all, rig.Probe{
+			URL: "http://" + addr + "/", Client: &http.Client{Timeout: clientTimeout, Transport: &http.Transport{MaxConnsPerHost: 1}},
+		})
 	}
 	for _, p := range all {
 		err = errors.Join(err, p.Get())

@@ -65,7 +65,8 @@ func measurePause(o options) error {
 		lost, err = lost+n, errors.Join(err, failed)
 	}
 	fmt.Printf("%d TLS connections, half of them HTTP/2, moved in %.1f s; %d lost\n", share*holderCount, took.Seconds(), lost)
-	fmt.Printf("  longest response time of %d probes: %v (target <= %v); without an upgrade: %v\n", len(probes), longest, pauseTarget, floor)
+	fmt.Printf("  longest response time of %d probes: %v (target <= %v); without an upgrade: %v\n",
+		len(probes), longest, pauseTarget, floor)
 	if lost > 0 || longest > pauseTarget {
 		return errors.Join(err, fmt.Errorf("pause: %v and %d lost connections, target <= %v and 0", longest, lost, pauseTarget))
 	}

@@ -131,7 +131,8 @@ func overload(protocol, addr string, perSecond float64) result {
 		})
 	}
 	all.Wait()
-	return result{float64(came) / length.Seconds(), float64(served.Load()) / length.Seconds(), float64(wasted.Load()) / float64(signed.Load())}
+	return result{float64(came) / length.Seconds(), float64(served.Load()) / length.Seconds(),
+		float64(wasted.Load()) / float64(signed.Load())}
 }
 
 var visitors atomic.Uint32
@@ -141,10 +142,11 @@ func visit(protocol, addr string) (isSigned bool, err error) {
 	n := visitors.Add(1)
 	from := net.IPv4(127, 1, byte(n>>8), byte(n))
 	var signed atomic.Bool
-	secure := &tls.Config{InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{tls.X25519}, VerifyConnection: func(tls.ConnectionState) error {
-		signed.Store(true)
-		return nil
-	}}
+	secure := &tls.Config{InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{tls.X25519},
+		VerifyConnection: func(tls.ConnectionState) error {
+			signed.Store(true)
+			return nil
+		}}
 	client := http.Client{Timeout: patience, Transport: &http.Transport{TLSClientConfig: secure, DisableKeepAlives: true,
 		TLSHandshakeTimeout: patience, DialContext: (&net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}).DialContext}}
 	if protocol == "QUIC" {
@@ -153,7 +155,9 @@ func visit(protocol, addr string) (isSigned bool, err error) {
 			return false, err
 		}
 		defer socket.Close()
-		t := &http3.Transport{TLSClientConfig: secure, Dial: func(ctx context.Context, _ string, c *tls.Config, q *quic.Config) (*quic.Conn, error) {
+		t := &http3.Transport{TLSClientConfig: secure, Dial: func(
+			ctx context.Context, _ string, c *tls.Config, q *quic.Config,
+		) (*quic.Conn, error) {
 			return quic.Dial(ctx, socket, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(addr)), c, q)
 		}}
 		defer t.Close()

@@ -18,7 +18,8 @@ import (
 )
 
 var (
-	peers       = flag.String("peers", strings.Join([]string{"nginx", wide, "haproxy", "caddy", bare, traced}, " "), "the columns beside lbd")
+	peers = flag.String("peers", strings.Join([]string{"nginx", wide, "haproxy", "caddy", bare, traced}, " "),
+		"the columns beside lbd")
 	builds      = driver.BuildFlags()
 	only        = driver.OnlyFlag()
 	rounds      = driver.RoundFlags(5, time.Second)

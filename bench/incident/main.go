@@ -91,7 +91,8 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	table := driver.NewTable("p99 in ms; failed", "lbd", "lbd, round robin without ejection", "one ideal queue", "nginx, tuned", "HAProxy, tuned")
+	table := driver.NewTable("p99 in ms; failed", "lbd", "lbd, round robin without ejection", "one ideal queue",
+		"nginx, tuned", "HAProxy, tuned")
 	for i, s := range scenarios {
 		subjects := []subject{lbd(s, ""), lbd(s, "balance: round_robin, outlier: off,")}
 		if i == 0 {
@@ -128,5 +129,6 @@ func holds(f fault, results []result) bool {
 	if len(results) == 2 {
 		return held
 	}
-	return held && own.p99 <= 1.3*results[2].p99 && own.failed <= 0.002 && (f != slow || own.p99 <= 0.55*min(results[3].p99, results[4].p99))
+	return held && own.p99 <= 1.3*results[2].p99 && own.failed <= 0.002 &&
+		(f != slow || own.p99 <= 0.55*min(results[3].p99, results[4].p99))
 }

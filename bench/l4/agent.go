@@ -13,7 +13,8 @@ import (
 // agentTable prints the time that the programs of a backend need for a packet.
 func (b *bench) agentTable() error {
 	node := bpf.SourceKey{Bits: 128, Address: bpf.AddressOf(peer)}
-	if err := errors.Join(b.Agent.Put(uint32(0), bpf.Agent{Role: bpf.AgentAlone, MTU: 1468}), b.Sources.Put(node, bpf.Source{Flags: bpf.SourceTrusted})); err != nil {
+	if err := errors.Join(b.Agent.Put(uint32(0), bpf.Agent{Role: bpf.AgentAlone, MTU: 1468}),
+		b.Sources.Put(node, bpf.Source{Flags: bpf.SourceTrusted})); err != nil {
 		return err
 	}
 	known := from(segment(4, ack), 14+20)

@@ -98,10 +98,14 @@ const (
 )
 
 var cases = slices.Concat(
-	flows("IPv4 segment, local owner", established, testCase{frame: segment(4, ack), source: source4, row: local, reason: "xdp_local", yard: hit4}),
-	flows("IPv4 segment, remote owner", forwarded, testCase{frame: segment(4, ack), source: source4, row: remote, grows: 40, reason: "xdp_sent", yard: hit4}),
-	flows("IPv6 segment, local owner", established, testCase{frame: segment(6, ack), source: source6, row: local, reason: "xdp_local", yard: hit6}),
-	flows("IPv6 segment, remote owner", 0, testCase{frame: segment(6, ack), source: source6, row: remote, grows: 40, reason: "xdp_sent", yard: hit6}),
+	flows("IPv4 segment, local owner", established,
+		testCase{frame: segment(4, ack), source: source4, row: local, reason: "xdp_local", yard: hit4}),
+	flows("IPv4 segment, remote owner", forwarded,
+		testCase{frame: segment(4, ack), source: source4, row: remote, grows: 40, reason: "xdp_sent", yard: hit4}),
+	flows("IPv6 segment, local owner", established,
+		testCase{frame: segment(6, ack), source: source6, row: local, reason: "xdp_local", yard: hit6}),
+	flows("IPv6 segment, remote owner",
+		0, testCase{frame: segment(6, ack), source: source6, row: remote, grows: 40, reason: "xdp_sent", yard: hit6}),
 	[]testCase{
 		{"IPv4 SYN, local owner", segment(4, syn), source4, every, local, 0, "xdp_local", newFlow, new4},
 		{"IPv4 SYN, remote owner", segment(4, syn), source4, every, remote, 40, "xdp_sent", newFlow, new4},
@@ -114,22 +118,27 @@ var cases = slices.Concat(
 		{"two owners, sent to the newest", segment(4, ack), source4, 1000, second, 44, "xdp_sent", 0, yard{}},
 		{"three owners, sent to the newest", segment(4, ack), source4, 1000, third, 48, "xdp_sent", 0, yard{}},
 		{"beside 2 000 published flows, local owner", segment(4, ack), source4, 1000, local | bpf.RowPublished, 0, "xdp_local", 0, yard{}},
-		{"beside 2 000 published flows, remote owner", segment(4, ack), source4, 1000, remote | bpf.RowPublished, 40, "xdp_sent", 0, yard{}},
+		{"beside 2 000 published flows, remote owner", segment(4, ack), source4, 1000, remote | bpf.RowPublished,
+			40, "xdp_sent", 0, yard{}},
 		{"published flows", from(segment(4, ack), 14+20), source4, 2000, second | bpf.RowPublished, 44, "xdp_sent", 0, yard{}},
 		{"from a peer, one owner", tunnelled(0x10), 40 + source4, 1000, local, -40, "xdp_received", 0, yard{}},
 		{"from a peer, first of two: no socket, sent on", tunnelled(0x20, other), 44 + source4, 1000, local, 0, "xdp_forwarded", 0, yard{}},
-		{"from a peer, first of two: the socket is here", from(tunnelled(0x20, other), 44+14+20), 44 + source4, 1, local, -44, "xdp_found", 0, yard{}},
-		{"from a peer, last of two: the socket is here", from(tunnelled(0x21, other), 44+14+20), 44 + source4, 1, local, -44, "xdp_last_hop", 0, yard{}},
+		{"from a peer, first of two: the socket is here", from(tunnelled(0x20, other), 44+14+20), 44 +
+			source4, 1, local, -44, "xdp_found", 0, yard{}},
+		{"from a peer, last of two: the socket is here", from(tunnelled(0x21, other), 44+14+20), 44 +
+			source4, 1, local, -44, "xdp_last_hop", 0, yard{}},
 	},
 	quicCases,
 	service("ipip", portIPIP, 20, 40),
 	service("gue", portGUE, 32, 52),
 	service("l2", portL2, 0, 0),
 	[]testCase{
-		{"service, ipip, TCP, VLAN tag", tagged(to(segment(4, ack), portIPIP)), 4 + source4, 1000, local, 16, "xdp_served", established, hit4},
+		{"service, ipip, TCP, VLAN tag", tagged(to(segment(4, ack), portIPIP)), 4 +
+			source4, 1000, local, 16, "xdp_served", established, hit4},
 		{"service, ipip, TCP, by client", to(segment(4, ack), portByClient), source4, 1000, local, 20, "xdp_served", established, hit4},
 		{"service, TCP, backend on this node", to(segment(4, ack), portHere), source4, 1000, local, 0, "xdp_served_here", withSocket, hit4},
-		{"service, ipip, TCP, sent by the kernel", to(segment(4, ack), portByKernel), source4, 1000, local, 20, "xdp_unresolved", established, hit4},
+		{"service, ipip, TCP, sent by the kernel", to(segment(4, ack), portByKernel), source4, 1000,
+			local, 20, "xdp_unresolved", established, hit4},
 		{"service in change, ipip, TCP established", to(segment(4, ack), portTurns), source4, 1000, local, 20, "xdp_served", moved, hit4},
 		{"service in change, ipip, TCP new", to(segment(4, syn), portTurns), source4, every, local, 20, "xdp_served", newFlow, new4},
 	},
@@ -153,7 +162,8 @@ func service(mode string, port uint16, grows4, grows6 int32) []testCase {
 		if what == "UDP" {
 			knownTarget, newTarget = session, session
 		}
-		return append(flows(name, knownTarget, c), testCase{name + ", new", to(first, port), source, every, local, grows, c.reason, newTarget, miss})
+		return append(flows(name, knownTarget, c),
+			testCase{name + ", new", to(first, port), source, every, local, grows, c.reason, newTarget, miss})
 	}
 	return slices.Concat(
 		both("TCP", segment(4, ack), segment(4, syn), source4, grows4, hit4, new4),
@@ -286,7 +296,8 @@ func (b *bench) fillServices(now uint64) error {
 			if i == portHere-portIPIP {
 				order.Here = uint16(first)
 			}
-			if err := errors.Join(b.Orders.Put(number, order), b.fillRing(spec.Maps["rings"].InnerMap, number, portIPIP+i, now)); err != nil {
+			if err := errors.Join(b.Orders.Put(number, order),
+				b.fillRing(spec.Maps["rings"].InnerMap, number, portIPIP+i, now)); err != nil {
 				return err
 			}
 		}
@@ -301,7 +312,8 @@ func (b *bench) recordMoved(now uint64) error {
 	}
 	for n := range uint32(1000) {
 		hash := hashOf(n, 40000, portTurns)
-		bucket := [bpf.FlowWays]bpf.FlowEntry{bpf.NewFlowEntry(hash, serviceOf(vips[4], portTurns-portIPIP)*backendsEach+n%backendsEach, bpf.FlowTime(now))}
+		bucket := [bpf.FlowWays]bpf.FlowEntry{bpf.NewFlowEntry(hash, serviceOf(vips[4], portTurns-portIPIP)*backendsEach+
+			n%backendsEach, bpf.FlowTime(now))}
 		if err := b.Flows.Put(uint32(hash%bpf.FlowBuckets), bucket); err != nil {
 			return err
 		}

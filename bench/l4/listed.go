@@ -17,7 +17,8 @@ import (
 
 const listedTarget = 2.0 // highest ratio to the time without a list
 
-var listedCases = []string{"IPv4 segment, local owner, 100 000 flows", "IPv4 segment, remote owner, 100 000 flows", "service, ipip, TCP, 100 000 flows"}
+var listedCases = []string{"IPv4 segment, local owner, 100 000 flows", "IPv4 segment, remote owner, 100 000 flows",
+	"service, ipip, TCP, 100 000 flows"}
 
 // listedTable measures permitted packets beside a list of a million random IPv4 addresses. These are as dense among the
 // clients as elsewhere, so 6 % of the packets need the search.
@@ -52,7 +53,8 @@ func (b *bench) listedTable(v *verdicts) error {
 		if err != nil {
 			return err
 		}
-		fmt.Printf("a million listed; %-42s %3.0f ns, without a list %3.0f ns, ratio %.2f, target %.2f%s\n", c.name, with.median(), without.median(),
+		fmt.Printf("a million listed; %-42s %3.0f ns, without a list %3.0f ns, ratio %.2f, target %.2f%s\n",
+			c.name, with.median(), without.median(),
 			with.over(without), listedTarget, v.judge(with.over(without), listedTarget, "  over"))
 	}
 	fmt.Println()

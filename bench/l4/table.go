@@ -18,8 +18,10 @@ func (b *bench) table() (err error) {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("Medians of %d rounds of %d packets, above the time of an empty program. The yardstick is a Maglev ring with an\n", b.rounds, b.packets)
-	fmt.Printf("LRU table of flows. Ratios to it: lbd, its target, a program that only calls the helpers to send, the build of -against.\n\n")
+	fmt.Printf("Medians of %d rounds of %d packets, above the time of an empty program. The yardstick is a Maglev ring with an\n",
+		b.rounds, b.packets)
+	fmt.Printf("LRU table of flows. Ratios to it: lbd, its target, a program that only calls the helpers to send, " +
+		"the build of -against.\n\n")
 	const columns = "%-46s %6s %9s %6s %6s %6s %6s %9s%s\n"
 	fmt.Printf(columns, "case", "lbd ns", "yardstick", "ratio", "target", "limit", "other", "lbd/other", "")
 	var v verdicts

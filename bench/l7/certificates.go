@@ -25,7 +25,9 @@ func (b *bench) certificates() error {
 		return err
 	}
 	for name, key := range map[string]crypto.Signer{"ecdsa": ec, "rsa": rs} {
-		template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{"bench.example"}, NotAfter: time.Now().Add(24 * time.Hour)}
+		template := &x509.Certificate{
+			SerialNumber: big.NewInt(1), DNSNames: []string{"bench.example"}, NotAfter: time.Now().Add(24 * time.Hour),
+		}
 		der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 		if err != nil {
 			return fmt.Errorf("make a certificate of %s: %w", name, err)

@@ -26,7 +26,9 @@ const (
 
 // discovered returns the row in which the backends are divided among a number of pools.
 func discovered(pools int) row {
-	return row{name: fmt.Sprintf("discovery: %d x %d backends", pools, discoveredBackends/pools), special: func(ctx context.Context, b *bench, p plan) ([]verdict, error) {
+	return row{name: fmt.Sprintf("discovery: %d x %d backends", pools, discoveredBackends/pools), special: func(
+		ctx context.Context, b *bench, p plan,
+	) ([]verdict, error) {
 		if _, err := lookPath("etcd"); err != nil {
 			fmt.Println("  skipped: etcd is not installed")
 			return nil, nil

@@ -37,7 +37,8 @@ func filtered(name, proxy, filters, pool string, most float64) row {
 var filterRows = []row{
 	filtered("none, the error of this method", "lbd, the same", "", "", 1.02),
 	filtered("sticky session", stickyLBD, "", "sticky: edge, ", 1.05),
-	filtered("jwt, known key and token", jwtLBD, "filters: [ jwt: { issuer: bench, audience: api, keys: {dir}/jwks.json, claims: { x-user: sub } } ], ", "", 1.05),
+	filtered("jwt, known key and token", jwtLBD,
+		"filters: [ jwt: { issuer: bench, audience: api, keys: {dir}/jwks.json, claims: { x-user: sub } } ], ", "", 1.05),
 	filtered("rate_limit", limitedLBD, "filters: [ rate_limit: { per_second: 1000000 } ], ", "", 1.02),
 	filtered("rate_limit, in_flight", inFlightLBD, "filters: [ rate_limit: { in_flight: 1000 } ], ", "", 1.02),
 	filtered("five placeholders, two patterns", "lbd, placeholders", withPlaceholders, "", 1.05),
@@ -57,7 +58,8 @@ func against(older string) []row {
 			return b.startFiltered(noFilter, p.lbd, "", "")
 		},
 		who: []string{name, noFilter}, subject: noFilter, targets: []target{{total, name, 1.01, 0}}},
-		againstWithCache(older), againstOverTLS(older, "a request of 1 KiB", wrk, "/", 1.0), againstOverTLS(older, "a handshake", handshakes, "", 1.05)}
+		againstWithCache(older), againstOverTLS(older, "a request of 1 KiB", wrk, "/", 1.0),
+		againstOverTLS(older, "a handshake", handshakes, "", 1.05)}
 }
 
 func againstWithCache(older string) row {
@@ -104,7 +106,8 @@ func (b *bench) startFiltered(name, lbd, filters, pool string) error {
 
 // asUser is wrk with a token and with the cookie that the proxy sets.
 func asUser(ctx context.Context, _ *bench, url string, length time.Duration) (int, error) {
-	token := jwt.NewWithClaims(jwt.SigningMethodEdDSA, jwt.MapClaims{"iss": "bench", "aud": "api", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
+	token := jwt.NewWithClaims(jwt.SigningMethodEdDSA,
+		jwt.MapClaims{"iss": "bench", "aud": "api", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
 	token.Header["kid"] = "1"
 	signed, err := token.SignedString(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)))
 	if err != nil {

@@ -44,7 +44,8 @@ func h2load(ctx context.Context, _ *bench, url string, length time.Duration) (in
 
 // unary does the same with gRPC calls. The proxies do not parse the messages.
 func unary(ctx context.Context, b *bench, url string, length time.Duration) (int, error) {
-	return generator.H2load(ctx, url, length, "-d", filepath.Join(b.dir, "message"), "-H", "content-type: application/grpc", "-H", "te: trailers")
+	return generator.H2load(ctx, url, length, "-d", filepath.Join(b.dir, "message"),
+		"-H", "content-type: application/grpc", "-H", "te: trailers")
 }
 
 // shakers is the number of concurrent handshakes.

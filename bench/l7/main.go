@@ -100,7 +100,8 @@ var rows = []row{
 	{name: "many routes: the last of 9 999 path prefixes", load: wrk, on: onPlain, path: fmt.Sprintf("/service-%d/x", manyRoutes-1),
 		start: routed(byPrefix, 1, 1000, manyRoutes), who: []string{lbdWith(1), lbdWith(1000), lbdWith(manyRoutes), longNginx, longHAProxy},
 		subject: lbdWith(manyRoutes), targets: []target{{total, lbdWith(1), 1.1, 0}, {total, longNginx, 0.9, 0}}},
-	{name: "many routes: the last of 1 000 regular expressions", load: wrk, on: onPlain, path: fmt.Sprintf("/service-%d/users/17", manyRegexps-1),
+	{name: "many routes: the last of 1 000 regular expressions", load: wrk, on: onPlain,
+		path:  fmt.Sprintf("/service-%d/users/17", manyRegexps-1),
 		start: routed(byRegexp, 1, manyRegexps), who: []string{lbdWith(1), lbdWith(manyRegexps), longNginx, longHAProxy},
 		subject: lbdWith(manyRegexps), targets: []target{{total, lbdWith(1), 1.5, 0}}},
 	balanced("round_robin"), balanced("least_request"), balanced("random"),
@@ -118,8 +119,9 @@ var (
 	rounds  = driver.RoundFlags(5, 3*time.Second)
 	quick   = flag.Bool("quick", false, "3 rounds of 1 s: shows failures, but no exact ratios")
 	objects = flag.Int("objects", 10_000_000, "in the cache of the row with many objects; -quick takes at most 100 000")
-	profile = flag.String("profile", "", "instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
-	shake   = flag.String("shake", "", "shake hands with this address, and nothing else")
+	profile = flag.String("profile", "",
+		"instead of measuring, load lbd alone with short messages, and leave its worker's CPU profile here")
+	shake = flag.String("shake", "", "shake hands with this address, and nothing else")
 )
 
 func main() { driver.Main(run) }

@@ -7,8 +7,9 @@ import (
 
 func TestATargetIsJudgedByMedians(t *testing.T) {
 	results := map[string][]cost{
-		"relay":   {{calls: 4.3}},
-		"lbd":     {{total: 9000, user: 2100, calls: 4.5}, {total: 10_000, user: 1900, calls: 4.3}, {total: 90_000, user: 2000, calls: 4.39}},
+		"relay": {{calls: 4.3}},
+		"lbd": {{total: 9000, user: 2100, calls: 4.5}, {total: 10_000, user: 1900, calls: 4.3},
+			{total: 90_000, user: 2000, calls: 4.39}},
 		"nginx":   {{total: 12_000, user: 3000}},
 		"haproxy": {{total: 9000, user: 4000}},
 	}

@@ -57,7 +57,8 @@ func latency(ctx context.Context, b *bench, p plan) ([]verdict, error) {
 	for _, name := range names {
 		if len(tails[name]) > 0 {
 			added[name] = rig.Median(tails[name]) - direct
-			fmt.Printf("  %-12s adds %.0f us [%.0f .. %.0f]\n", name, us(added[name]), us(slices.Min(tails[name])-direct), us(slices.Max(tails[name])-direct))
+			fmt.Printf("  %-12s adds %.0f us [%.0f .. %.0f]\n",
+				name, us(added[name]), us(slices.Min(tails[name])-direct), us(slices.Max(tails[name])-direct))
 		}
 	}
 	return []verdict{{what: "added p99", measured: fmt.Sprintf("%.0f us, nginx's %.0f us", us(added["lbd"]), us(added["nginx"])),
@@ -69,7 +70,8 @@ func (b *bench) tail(ctx context.Context, url string, rate float64, length time.
 	const connections = 32
 	file := filepath.Join(b.dir, "latencies")
 	os.Remove(file)
-	out, err := generator.Run(ctx, "h2load", "--h1", "-t1", "-c"+strconv.Itoa(connections), "-m1", "--rps", strconv.FormatFloat(rate/connections, 'f', 1, 64),
+	out, err := generator.Run(ctx, "h2load", "--h1", "-t1", "-c"+
+		strconv.Itoa(connections), "-m1", "--rps", strconv.FormatFloat(rate/connections, 'f', 1, 64),
 		"-D", strconv.Itoa(max(1, int(length.Seconds()))), "--log-file", file, url)
 	if err != nil {
 		return 0, err
@@ -147,7 +149,8 @@ func takeProfile(ctx context.Context, p plan, to string) error {
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		recorded, err = admin.Dial(filepath.Join(b.dir, "lbd-run", "lbd.sock")).Profile(ctx, api.ProfileRequest{Kind: "cpu", Seconds: int(sum.Seconds())})
+		recorded, err = admin.Dial(filepath.Join(b.dir, "lbd-run", "lbd.sock")).Profile(ctx,
+			api.ProfileRequest{Kind: "cpu", Seconds: int(sum.Seconds())})
 		done <- err
 	}()
 	for i, r := range loads {

@@ -76,7 +76,8 @@ frontend web
   http-request use-service prometheus-exporter if { path /metrics }
   use_backend %[req.hdr(host),map(`+hostMap+`)]
 `).Config, "-W", "-q")
-	return []rig.Proxy{lbd, withoutGC, nginx, haproxy}, errors.Join(err, os.WriteFile(hostMap, []byte(eachRoute("h%d.example app\n")), 0o644))
+	return []rig.Proxy{lbd, withoutGC, nginx, haproxy}, errors.Join(err,
+		os.WriteFile(hostMap, []byte(eachRoute("h%d.example app\n")), 0o644))
 }
 
 func main() { driver.Main(run) }
@@ -159,7 +160,8 @@ func measure(p rig.Proxy, r *rig.Running, rate float64, times *[]time.Duration) 
 		}
 		if second%5 == 2 {
 			text, _ := os.ReadFile(r.File)
-			err = errors.Join(err, os.WriteFile(r.File, bytes.Replace(text, []byte("h0."), []byte("hh0."), 1), 0), syscall.Kill(r.Pid, p.Reload))
+			err = errors.Join(err, os.WriteFile(r.File, bytes.Replace(text, []byte("h0."), []byte("hh0."), 1), 0),
+				syscall.Kill(r.Pid, p.Reload))
 		}
 	}
 	return errors.Join(err, <-sent)
@@ -167,7 +169,8 @@ func measure(p rig.Proxy, r *rig.Running, rate float64, times *[]time.Duration) 
 
 // send appends the times of one round. They include the wait for a free connection, so that a pause counts for all requests in it.
 func send(addr string, rate float64, times *[]time.Duration) (err error) {
-	fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC) // time.Sleep would send a burst each millisecond
+	// time.Sleep would send a burst each millisecond
+	fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
 	if err != nil {
 		return err
 	}

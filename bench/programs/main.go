@@ -87,7 +87,8 @@ func run() error {
 	}
 	if only("a file") {
 		files := b.lbd("a file", stock, "files: "+site.Dir+"/www")
-		b.compare(nil, files, b.start("nginx", rig.Nginx("4096", "server { listen 127.0.0.1:{port}; root "+site.Dir+"/www; }").Pinned(proxyCore)))
+		b.compare(nil, files,
+			b.start("nginx", rig.Nginx("4096", "server { listen 127.0.0.1:{port}; root "+site.Dir+"/www; }").Pinned(proxyCore)))
 	}
 	tables := []*driver.Table{b.table}
 	if only("memory") {
@@ -162,7 +163,8 @@ func (b *bench) compareTenants() {
 	stock := b.lbdWith("stock lbd with the same hosts", builds.LBD, routes+pools+
 		`listeners: { web: { bind: "127.0.0.1:{port}", protocol: https, tls: { certificates: [{ cert: "{dir}/cert.pem", key: "{dir}/cert.key" }] } } }`)
 	stock.url, stock.target = strings.Replace(stock.url, "http", "https", 1), 1.15
-	b.compare([]string{"-s", script}, program("10 000 tenants, TLS", "tenants", 0), program("httputil.ReverseProxy", "reverseproxy", 0.4), stock)
+	b.compare([]string{"-s", script}, program("10 000 tenants, TLS", "tenants", 0),
+		program("httputil.ReverseProxy", "reverseproxy", 0.4), stock)
 }
 
 // compare prints a row for the first subject beside each other one. The ratio is the median of those in the rounds.

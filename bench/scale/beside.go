@@ -27,7 +27,8 @@ func (b *bench) besideOthers(binary, against string, n int) (rows []row) {
 		b.note(ca.Issue(30*24*time.Hour, name, name).Write(dir, name))
 		fmt.Fprintf(&certificates, "        - { cert: %[1]s.pem, key: %[1]s.key }\n", filepath.Join(dir, name))
 	}
-	for _, c := range []struct{ what, listeners, pools string }{{"pools", "", pools.String()}, {"certificates", certificates.String(), ""}} {
+	for _, c := range []struct{ what, listeners, pools string }{{"pools", "", pools.String()},
+		{"certificates", certificates.String(), ""}} {
 		text := "listeners:\n  web: { bind: \"127.0.0.1:{port}\" }\n" + c.listeners +
 			"pools:\n" + c.pools + "  app: { backends: [\"{origin}\"] }\nroutes:\n" + routesOf(lbdRoute, 1)
 		now, old := b.changesOf(binary, text), costs{}

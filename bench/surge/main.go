@@ -52,7 +52,8 @@ type scenario struct {
 }
 
 var scenarios = []scenario{
-	{event: crowd, load: 0.9}, {event: crowd, load: 1.3}, {event: crowd, load: 2}, {event: crowd, load: 5}, {event: scraper}, {event: slowDB},
+	{event: crowd, load: 0.9}, {event: crowd, load: 1.3}, {event: crowd, load: 2}, {event: crowd, load: 5},
+	{event: scraper}, {event: slowDB},
 	{event: crowd, load: 2, nodes: 3}, {event: crowd, load: 5, nodes: 3}, {event: scraper, nodes: 3},
 	{event: crowd, load: 2, gunicorn: true}, {event: scraper, gunicorn: true},
 	{event: remote}, {event: creep}, {event: polls}, {event: burst}, {event: stall},

@@ -100,9 +100,11 @@ def app(environ, respond):
 // startBackend starts a server with four workers and a queue. It finishes a request even if its client has left.
 func startBackend(gunicorn bool) (addr string, stop func(), err error) {
 	if gunicorn {
-		p := rig.Proxy{Name: "gunicorn", Config: application + "bind = '127.0.0.1:{port}'\n", File: "app.py", Command: func(dir, file string) *exec.Cmd {
-			return exec.Command("gunicorn", "--config", file, "--chdir", dir, "--workers", strconv.Itoa(workers), "--log-level", "critical", "app:app")
-		}}
+		p := rig.Proxy{Name: "gunicorn", Config: application + "bind = '127.0.0.1:{port}'\n", File: "app.py",
+			Command: func(dir, file string) *exec.Cmd {
+				return exec.Command("gunicorn", "--config", file, "--chdir", dir, "--workers", strconv.Itoa(workers),
+					"--log-level", "critical", "app:app")
+			}}
 		server, err := p.Start("")
 		if err != nil {
 			return "", nil, err
@@ -141,7 +143,9 @@ func (e *experiment) client(n int, keepsAlive bool) *http.Client {
 	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return d.DialContext(ctx, network, e.proxies[rand.IntN(len(e.proxies))])
 	}
-	return &http.Client{Timeout: patience, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: !keepsAlive, MaxIdleConnsPerHost: 1000}}
+	return &http.Client{
+		Timeout: patience, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: !keepsAlive, MaxIdleConnsPerHost: 1000},
+	}
 }
 
 // arrive calls send at the times of a Poisson process, with a number and the work of the request. All subjects get the same ones.

@@ -65,7 +65,8 @@ func openEnd(fd *int, ip, congestion string) (err error) {
 	if err := unix.IoctlIfreq(*fd, unix.TUNSETIFF, request); err != nil {
 		return err
 	}
-	script := "sysctl -q net.ipv4.tcp_congestion_control=reno; ip link set lo up; ip addr add " + ip + "/24 dev wan; ip link set wan up txqueuelen 10000"
+	script := "sysctl -q net.ipv4.tcp_congestion_control=reno; ip link set lo up; ip addr add " + ip +
+		"/24 dev wan; ip link set wan up txqueuelen 10000"
 	if congestion != "" {
 		script += "; ip route replace 198.18.0.0/24 dev wan congctl " + congestion
 	}

@@ -65,7 +65,10 @@ const memoryLimit = "limits: { memory: 1024MiB }"
 
 var rows = []row{
 	{name: "mobile: main picture in Chromium, HTTP/2, ms", link: mobile, visit: page(chromium, "main"), holds: fasterThanPeers(0.8)},
-	{name: "mobile: main picture in Chromium, HTTP/3, ms", link: mobile, isH3: true, visit: page(chromium, "main"), holds: fasterThanPeers(0.6)},
+	{
+		name: "mobile: main picture in Chromium, HTTP/3, ms", link: mobile, isH3: true, visit: page(chromium, "main"),
+		holds: fasterThanPeers(0.6),
+	},
 	{name: "mobile: main picture in Firefox, HTTP/2, ms", link: mobile, visit: page(firefox, "main")},
 	{name: "mobile: whole page in Chromium, HTTP/2, ms", link: mobile, visit: page(chromium, "all"), onlyLBD: true, holds: noLater},
 	{name: "mobile: urgent 100 kB beside 16 downloads, HTTP/2, ms", link: mobile, visit: urgent, holds: fasterThanPeers(0.4)},
@@ -74,8 +77,14 @@ var rows = []row{
 	{name: "far: upload, HTTP/2, Mbit/s", link: far, visit: upload, holds: rateOfPeers},
 	{name: "far: upload, HTTP/3, Mbit/s", link: far, isH3: true, visit: upload, holds: rateOfPeers},
 	{name: "far: download from a distant HTTP/2 backend, Mbit/s", link: far, visit: download, farOrigin: true, onlyLBD: true},
-	{name: "far: 1000 stalled uploads, HTTP/2, MiB of 1024", link: far, visit: stalledUploads, onlyLBD: true, keys: memoryLimit, holds: withinMemory},
-	{name: "far: 1000 stalled uploads, HTTP/3, MiB of 1024", link: far, isH3: true, visit: stalledUploads, onlyLBD: true, keys: memoryLimit, holds: withinMemory},
+	{
+		name: "far: 1000 stalled uploads, HTTP/2, MiB of 1024", link: far, visit: stalledUploads,
+		onlyLBD: true, keys: memoryLimit, holds: withinMemory,
+	},
+	{
+		name: "far: 1000 stalled uploads, HTTP/3, MiB of 1024", link: far, isH3: true, visit: stalledUploads,
+		onlyLBD: true, keys: memoryLimit, holds: withinMemory,
+	},
 	{name: "lossy: download, HTTP/2, Mbit/s", link: lossy, visit: download, holds: tenTimesOlder},
 	{name: "lossy: download, HTTP/3, Mbit/s", link: lossy, isH3: true, visit: download},
 	{name: "poor: failed of 40 downloads, HTTP/2", link: poor, visit: manyDownloads, onlyLBD: true, holds: isZero},
@@ -84,7 +93,8 @@ var rows = []row{
 
 const older, withBBR = "lbd, older", ", BBR"
 
-var columns = []string{"lbd", older, "nginx", "haproxy", "h2o", "caddy", "nginx" + withBBR, "haproxy" + withBBR, "h2o" + withBBR, "caddy" + withBBR}
+var columns = []string{"lbd", older, "nginx", "haproxy", "h2o", "caddy", "nginx" + withBBR, "haproxy" +
+	withBBR, "h2o" + withBBR, "caddy" + withBBR}
 
 // has reports whether a column applies. The host's BBR affects neither QUIC nor uploads, and this h2o stores uploads whole.
 func (r *row) has(column string) bool {

@@ -250,7 +250,8 @@ func chromium(v *visitor, start string) (*exec.Cmd, error) {
 	if v.isH3 {
 		quic = "--origin-to-force-quic-on=" + site + ":" + v.port
 	}
-	return exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking", "--disable-extensions",
+	return exec.Command("chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking",
+		"--disable-extensions",
 		"--user-data-dir="+v.dir, quic, "--host-resolver-rules=MAP "+site+" "+nearIP+", MAP * ~NOTFOUND",
 		"--ignore-certificate-errors-spki-list="+base64.StdEncoding.EncodeToString(key[:]), start), nil
 }

@@ -58,7 +58,10 @@ func ofPool(all []admin.Backend, pool string) []admin.Backend {
 }
 
 func backendTable(all []admin.Backend) *table {
-	t := &table{narrow: 6, heads: []string{"BACKEND", "STATE", "WEIGHT", "ACTIVE", "REQUESTS", "FAILURES", "CONNECTIONS", "SINCE", "LAST CHECK", "SOURCE"}}
+	t := &table{
+		narrow: 6, heads: []string{"BACKEND", "STATE", "WEIGHT", "ACTIVE", "REQUESTS", "FAILURES",
+			"CONNECTIONS", "SINCE", "LAST CHECK", "SOURCE"},
+	}
 	for _, b := range all {
 		from := "configuration"
 		if b.Discovered {
@@ -103,7 +106,10 @@ func (c *ctl) backendAdd() *cobra.Command {
 	var a api.ChangeOptions
 	var w int
 	var backup bool
-	cmd := &cobra.Command{Use: "add POOL/ADDRESS", Short: "Add a backend to the configuration", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completePoolPrefix}
+	cmd := &cobra.Command{
+		Use: "add POOL/ADDRESS", Short: "Add a backend to the configuration", Args: cobra.ExactArgs(1),
+		ValidArgsFunction: c.completePoolPrefix,
+	}
 	cmd.Flags().IntVar(&w, "weight", 1, "share of the requests, 0 to 1000, relative to the pool's other backends")
 	cmd.Flags().BoolVar(&backup, "backup", false, "use the backend only if no other is up")
 	confirmFlags(cmd, &a)
@@ -181,7 +187,10 @@ func (c *ctl) overrideWeight(cmd *cobra.Command, id, text, node string, a api.Ch
 
 func (c *ctl) backendRemove() *cobra.Command {
 	var a api.ChangeOptions
-	cmd := &cobra.Command{Use: "remove POOL/ADDRESS", Short: "Remove a backend from the configuration", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend}
+	cmd := &cobra.Command{
+		Use: "remove POOL/ADDRESS", Short: "Remove a backend from the configuration", Args: cobra.ExactArgs(1),
+		ValidArgsFunction: c.completeBackend,
+	}
 	confirmFlags(cmd, &a)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return c.edit(cmd, api.BackendEdit{Action: "remove"}, args[0], a)

@@ -20,7 +20,8 @@ func TestADrainIsOverWhenEveryLiveNodeIsEmpty(t *testing.T) {
 		{api.DrainNone, "a", `"3 requests in progress on a" [] <nil>`},
 		{api.DrainNone, "", "\"\" [] the drain of app/x was cancelled on b; `lbctl why backend app/x` shows the last changes"},
 	} {
-		left, unreachable, err := drainLeft("app/x", c.only, []api.DrainProgress{{Node: "a", State: api.DrainBusy, Active: 3}, {Node: "b", State: c.other}})
+		left, unreachable, err := drainLeft("app/x", c.only,
+			[]api.DrainProgress{{Node: "a", State: api.DrainBusy, Active: 3}, {Node: "b", State: c.other}})
 		if got := fmt.Sprintf("%q %v %v", left, unreachable, err); got != c.want {
 			t.Errorf("b is %s, --node %q: got %s, want %s", c.other, c.only, got, c.want)
 		}

@@ -58,7 +58,8 @@ files that the node's own settings refer to, or the cluster key.`,
 			if err := renameio.WriteFile(args[0], text, 0o600, renameio.WithStaticPermissions(0o600)); err != nil {
 				return fmt.Errorf("write the backup: %w", err)
 			}
-			return c.printResult(backupWritten{args[0], len(text)}, args[0], "%s holds the state of the cluster, %d bytes", args[0], len(text))
+			return c.printResult(backupWritten{args[0], len(text)}, args[0], "%s holds the state of the cluster, %d bytes",
+				args[0], len(text))
 		}}
 	passphraseFlag(cmd, &passphraseFile)
 	return cmd

@@ -83,7 +83,8 @@ func (c *ctl) sendBan(cmd *cobra.Command, b api.BanCommand) error {
 }
 
 func (c *ctl) banList() *cobra.Command {
-	return &cobra.Command{Use: "list [NETWORK]", Short: "List the bans, or those that overlap an address or a network", Args: cobra.MaximumNArgs(1),
+	return &cobra.Command{Use: "list [NETWORK]", Short: "List the bans, or those that overlap an address or a network",
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keep := func(api.Ban) bool { return true }
 			if len(args) > 0 {
@@ -102,7 +103,8 @@ func (c *ctl) banList() *cobra.Command {
 			all = slices.DeleteFunc(all, func(b api.Ban) bool { return !keep(b) })
 			t := &table{heads: []string{"NETWORK", "LEFT", "REASON", "BY", "UNTIL"}, narrow: 4}
 			for _, b := range all {
-				t.add(b.Network.String(), b.Network, max(0, b.Until.Sub(now())).Round(time.Second), b.Reason, b.By, b.Until.Format(time.RFC3339))
+				t.add(b.Network.String(), b.Network, max(0, b.Until.Sub(now())).Round(time.Second),
+					b.Reason, b.By, b.Until.Format(time.RFC3339))
 			}
 			return c.show(all, withColumn(t, 2, "INACTIVE", all, func(b api.Ban) string { return b.Inactive }))
 		}}

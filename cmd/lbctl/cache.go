@@ -46,7 +46,8 @@ func writeCache(w io.Writer, s admin.Cache, wide bool) error {
 		_, err := fmt.Fprintln(w, "No route uses the cache filter.")
 		return err
 	}
-	fmt.Fprintf(w, "memory %s of %s  %s  evicted %d (%s)\n", size(s.Used), size(s.Memory), words.Plural(int(s.Objects), "response"), s.EvictedObjects, size(s.EvictedBytes))
+	fmt.Fprintf(w, "memory %s of %s  %s  evicted %d (%s)\n",
+		size(s.Used), size(s.Memory), words.Plural(int(s.Objects), "response"), s.EvictedObjects, size(s.EvictedBytes))
 	if err := cacheTable(s.Traffic).writeTitled(w, "REQUESTS", wide); err != nil {
 		return err
 	}
@@ -61,7 +62,10 @@ func writeCache(w io.Writer, s admin.Cache, wide bool) error {
 var cacheResults = []string{"hit", "stale", "joined", "refreshed", "miss", "pass"}
 
 func cacheTable(all []admin.CacheTraffic) *table {
-	t := &table{narrow: 9, heads: []string{"LISTENER", "POOL", "RATIO", "HIT", "STALE", "JOINED", "REFRESHED", "MISS", "PASS", "BYTES", "BYTE RATIO"}}
+	t := &table{
+		narrow: 9, heads: []string{"LISTENER", "POOL", "RATIO", "HIT", "STALE", "JOINED", "REFRESHED",
+			"MISS", "PASS", "BYTES", "BYTE RATIO"},
+	}
 	for _, one := range all {
 		cells, bytes := []any{one.Listener, one.Pool, percent(one.HitRatio)}, 0.0
 		for _, result := range cacheResults {
@@ -90,7 +94,8 @@ func size(n int64) string {
 
 func (c *ctl) cachePurge() *cobra.Command {
 	var p api.CachePurge
-	cmd := &cobra.Command{Use: "purge --tag TAG | --url URL | --prefix URL | --host HOST | --all", Short: "Remove stored responses from the caches of all nodes", Args: cobra.NoArgs,
+	cmd := &cobra.Command{Use: "purge --tag TAG | --url URL | --prefix URL | --host HOST | --all",
+		Short: "Remove stored responses from the caches of all nodes", Args: cobra.NoArgs,
 		Long: `Remove stored responses from the HTTP caches of all nodes in the cluster.
 
 When the command returns, no worker of a node with the result "done" serves them any

@@ -70,9 +70,13 @@ func (c *ctl) cacheRequest(use, short, long string, print func(admin.CacheExplan
 }
 
 func objectTable(url string, all []api.CacheObject) *table {
-	t := &table{narrow: 9, heads: []string{"STATUS", "SIZE", "STORED", "AGE", "FRESH", "HITS", "VARY", "ETAG", "TAGS", "LAST MODIFIED", "POOL", "KEY"}}
+	t := &table{
+		narrow: 9, heads: []string{"STATUS", "SIZE", "STORED", "AGE", "FRESH", "HITS", "VARY", "ETAG",
+			"TAGS", "LAST MODIFIED", "POOL", "KEY"},
+	}
 	for _, o := range all {
-		t.add(url, o.Status, length(o), storedPart(o), seconds(o.Age), freshness(o), hits(o), strings.Join(o.Vary, ", "), o.ETag, strings.Join(o.Tags, " "),
+		t.add(url, o.Status, length(o), storedPart(o), seconds(o.Age), freshness(o), hits(o), strings.Join(o.Vary, ", "),
+			o.ETag, strings.Join(o.Tags, " "),
 			o.LastModified, o.Pool, strings.Join(o.Key, ", "))
 	}
 	return t
@@ -127,7 +131,8 @@ func writeCacheExplanation(w io.Writer, e admin.CacheExplanation) error {
 		if o.Selected {
 			mark = "*"
 		}
-		fmt.Fprintf(w, "stored  %s %d  %s  pool %s  age %s  %s  %s\n", mark, o.Status, length(o), o.Pool, seconds(o.Age), freshness(o), cell(strings.Join(o.Vary, ", ")))
+		fmt.Fprintf(w, "stored  %s %d  %s  pool %s  age %s  %s  %s\n",
+			mark, o.Status, length(o), o.Pool, seconds(o.Age), freshness(o), cell(strings.Join(o.Vary, ", ")))
 	}
 	result := e.Result
 	if result == "" {

@@ -12,7 +12,8 @@ import (
 
 func (c *ctl) canary() *cobra.Command {
 	return noun("canary", "Show and control the canaries of routes that use promote, on all nodes",
-		list(c, "List canaries and compare their results with the stable pools", func(s admin.Status) (any, *table) { return s.Canaries, canaryTable(s.Canaries) }),
+		list(c, "List canaries and compare their results with the stable pools",
+			func(s admin.Status) (any, *table) { return s.Canaries, canaryTable(s.Canaries) }),
 		c.canaryCommand("pause", "Hold a canary at its current share; exceeding a limit still rolls it back", "is paused"),
 		c.canaryCommand("resume", "Resume a paused canary", "continues its steps"),
 		c.canaryCommand("promote", "Send all requests to a canary now", "gets all requests"),
@@ -48,7 +49,9 @@ func canaryNames(s admin.Status) (names []string) {
 }
 
 func canaryTable(all []api.Canary) *table {
-	t := &table{narrow: 7, heads: []string{"CANARY", "STATE", "SHARE", "REQUESTS", "ERRORS", "P95", "DETAIL", "P50", "STABLE", "SINCE", "DECIDER"}}
+	t := &table{
+		narrow: 7, heads: []string{"CANARY", "STATE", "SHARE", "REQUESTS", "ERRORS", "P95", "DETAIL", "P50", "STABLE", "SINCE", "DECIDER"},
+	}
 	for _, x := range all {
 		var requests, failed, median, p95, waiting string
 		if a, b := x.Results, x.StableResults; a.Requests+b.Requests > 0 {
@@ -58,7 +61,8 @@ func canaryTable(all []api.Canary) *table {
 		if x.Waiting != "" {
 			waiting = "waits for " + x.Waiting
 		}
-		t.add(x.Pool, x.Pool, string(x.State), percent(x.Share), requests, failed, p95, cmp.Or(waiting, x.Reason), median, x.Stable, age(x.Since), x.Decider)
+		t.add(x.Pool, x.Pool, string(x.State), percent(x.Share), requests, failed, p95, cmp.Or(waiting, x.Reason),
+			median, x.Stable, age(x.Since), x.Decider)
 	}
 	return t
 }

@@ -40,7 +40,8 @@ VIP is included. A node runs one capture at a time, limited by --packets and
 	f.StringVar(&o.Verdict, "verdict", "", "capture only packets with this verdict: drop, pass, tx or redirect")
 	f.StringVar(&o.Reason, "reason", "", "capture only packets with this reason, such as xdp_no_owner")
 	cmd.MarkFlagRequired("write")
-	cmd.RegisterFlagCompletionFunc("verdict", cobra.FixedCompletions([]string{"drop", "pass", "tx", "redirect"}, cobra.ShellCompDirectiveNoFileComp))
+	cmd.RegisterFlagCompletionFunc("verdict",
+		cobra.FixedCompletions([]string{"drop", "pass", "tx", "redirect"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		o.Flow = strings.Join(args, " ")
 		w, end, err := c.captureTo(file)

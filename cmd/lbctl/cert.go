@@ -33,7 +33,10 @@ func (c *ctl) certList() *cobra.Command {
 }
 
 func certTable(all []api.Certificate) *table {
-	t := &table{narrow: 6, heads: []string{"USED BY", "NAMES", "EXPIRES", "LEFT", "FILE", "RENEWAL", "DEFAULT", "KEY", "SUBJECT", "ISSUER", "SERIAL", "VALID FROM"}}
+	t := &table{
+		narrow: 6, heads: []string{"USED BY", "NAMES", "EXPIRES", "LEFT", "FILE", "RENEWAL", "DEFAULT",
+			"KEY", "SUBJECT", "ISSUER", "SERIAL", "VALID FROM"},
+	}
 	for _, x := range all {
 		user, byDefault := "listener "+x.Listener, ""
 		if x.Pool != "" {
@@ -46,7 +49,8 @@ func certTable(all []api.Certificate) *table {
 		if x.IsPlaceholder() {
 			expires, remaining = "", "not issued"
 		}
-		t.add(x.File, user, someOf(x.Names), expires, remaining, x.File, renewalText(x.Renewal), byDefault, x.Key, x.Subject, x.Issuer, x.Serial, x.NotBefore.UTC().Format(time.DateOnly))
+		t.add(x.File, user, someOf(x.Names), expires, remaining, x.File, renewalText(x.Renewal),
+			byDefault, x.Key, x.Subject, x.Issuer, x.Serial, x.NotBefore.UTC().Format(time.DateOnly))
 	}
 	return withColumn(t, 4, "ONLY ON", all, func(x api.Certificate) string { return someOf(x.Nodes) })
 }
@@ -66,7 +70,8 @@ func renewalText(r *api.Renewal) string {
 
 func (c *ctl) certExplain() *cobra.Command {
 	return &cobra.Command{
-		Use: "explain NAME", Short: "Explain which certificate clients get for a name, and when it is renewed", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeCert,
+		Use: "explain NAME", Short: "Explain which certificate clients get for a name, and when it is renewed",
+		Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeCert,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
@@ -76,7 +81,10 @@ func (c *ctl) certExplain() *cobra.Command {
 			}
 			all = slices.DeleteFunc(all, func(x api.Certificate) bool { return !covers(x.Names, args[0]) })
 			if len(all) == 0 {
-				return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate has the name " + args[0], Hint: "`lbctl cert list` lists the certificates"}
+				return &admin.Error{
+					Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate has the name " +
+						args[0], Hint: "`lbctl cert list` lists the certificates",
+				}
 			}
 			if c.format != "table" && c.format != "wide" {
 				return c.show(all, certTable(all))
@@ -99,7 +107,8 @@ func covers(names []string, host string) bool {
 
 func (c *ctl) explainCert(x api.Certificate) error {
 	fmt.Fprintln(c.out, cell(someOf(x.Names)))
-	lines := []string{fmt.Sprintf("issued by %s, valid until %s (%s)", x.Issuer, x.NotAfter.UTC().Format(time.DateTime), left(x.NotAfter.Sub(now())))}
+	lines := []string{fmt.Sprintf("issued by %s, valid until %s (%s)",
+		x.Issuer, x.NotAfter.UTC().Format(time.DateTime), left(x.NotAfter.Sub(now())))}
 	switch r := x.Renewal; {
 	case r == nil:
 		lines = append(lines, "from the file "+x.File+"; replace the file to renew it")
@@ -109,7 +118,8 @@ func (c *ctl) explainCert(x api.Certificate) error {
 			next = r.Next.UTC().Format(time.DateTime)
 		}
 		if !r.Issued {
-			lines = append(lines, "the CA has not issued it yet, so clients get an earlier certificate for the domain, or a self-signed one")
+			lines = append(lines,
+				"the CA has not issued it yet, so clients get an earlier certificate for the domain, or a self-signed one")
 		}
 		lines = append(lines, fmt.Sprintf("node %s orders the next one from %s: %s, %s", r.Node, r.CA, next, r.Reason))
 		if r.Error != "" {

@@ -24,7 +24,8 @@ type keyChanged struct {
 }
 
 func (c *ctl) cluster() *cobra.Command {
-	key := noun("key", "Show and rotate the key that nodes authenticate each other with", c.keyList(), c.keyAdd(), c.keyCommand("use", "Switch to signing with another key, which every node must already have", "nodes without this key"),
+	key := noun("key", "Show and rotate the key that nodes authenticate each other with", c.keyList(),
+		c.keyAdd(), c.keyCommand("use", "Switch to signing with another key, which every node must already have", "nodes without this key"),
 		c.keyCommand("remove", "Remove a key that no node signs with", "nodes that still sign with this key"), &cobra.Command{
 			Use: "new", Short: "Generate a key for cluster.key_file", Args: cobra.NoArgs,
 			Long: `Generate a key for cluster.key_file and print it: 32 random bytes in hex. During a

@@ -23,7 +23,8 @@ const maxDocument = 16 << 20
 
 func (c *ctl) config() *cobra.Command {
 	return noun("config", "Show, change and roll back the configuration",
-		c.configShow(), c.configDiff(), c.configApply(), c.configPut(), c.configConfirm(), c.configReload(), c.configAdopt(), c.configRelease(), c.configHistory(), c.configRollback())
+		c.configShow(), c.configDiff(), c.configApply(), c.configPut(), c.configConfirm(), c.configReload(),
+		c.configAdopt(), c.configRelease(), c.configHistory(), c.configRollback())
 }
 
 func (c *ctl) configShow() *cobra.Command {
@@ -212,7 +213,9 @@ func (c *ctl) read(file string) ([]byte, error) {
 }
 
 // plainChange returns a command for a change without further parameters.
-func (c *ctl) plainChange(use, short, long, what string, do func(*admin.Client, *cobra.Command, api.ChangeOptions) (api.ChangeResult, error)) *cobra.Command {
+func (c *ctl) plainChange(
+	use, short, long, what string, do func(*admin.Client, *cobra.Command, api.ChangeOptions) (api.ChangeResult, error),
+) *cobra.Command {
 	var a api.ChangeOptions
 	return forceFlag(dryRunFlags(&cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -222,7 +225,8 @@ func (c *ctl) plainChange(use, short, long, what string, do func(*admin.Client, 
 
 func (c *ctl) configConfirm() *cobra.Command {
 	var a api.ChangeOptions
-	return requestFlag(dryRunFlags(&cobra.Command{Use: "confirm", Short: "Confirm a change that was made with --confirm", Args: cobra.NoArgs,
+	return requestFlag(dryRunFlags(&cobra.Command{Use: "confirm", Short: "Confirm a change that was made with --confirm",
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := withTimeout(cmd)
 			defer cancel()
@@ -290,7 +294,8 @@ is lost: copy the output of lbctl config show into the file first, or use --disc
 			defer cancel()
 			return api.Release(ctx, o, a)
 		})
-	cmd.Flags().BoolVar(&o.Discard, "discard", false, "discard the shared configuration even if the file differs from the running configuration")
+	cmd.Flags().BoolVar(&o.Discard, "discard", false,
+		"discard the shared configuration even if the file differs from the running configuration")
 	return cmd
 }
 
@@ -320,7 +325,8 @@ func (c *ctl) configHistory() *cobra.Command {
 
 func (c *ctl) configRollback() *cobra.Command {
 	var a api.ChangeOptions
-	return confirmFlags(&cobra.Command{Use: "rollback [GENERATION]", Short: "Restore the objects of an earlier generation", Args: cobra.MaximumNArgs(1),
+	return confirmFlags(&cobra.Command{Use: "rollback [GENERATION]", Short: "Restore the objects of an earlier generation",
+		Args: cobra.MaximumNArgs(1),
 		Long: `Restore the text of an earlier generation, such as 42@edge-1, as a new generation.
 Without an argument, lbctl undoes the last edit of the text; a second rollback undoes
 the first. Certificates, lists and pages keep their current contents. lbctl config
@@ -375,7 +381,8 @@ func (c *ctl) showApplied(a api.ChangeResult) error {
 	}
 	c.showNodes(a.Nodes)
 	if t := a.Trial; t != nil {
-		fmt.Fprintf(c.out, "lbd reverts to generation %s in %s unless you run: lbctl config confirm\n", t.Back, span(max(0, t.Until.Sub(now()).Round(time.Second))))
+		fmt.Fprintf(c.out, "lbd reverts to generation %s in %s unless you run: lbctl config confirm\n",
+			t.Back, span(max(0, t.Until.Sub(now()).Round(time.Second))))
 	}
 	return nil
 }

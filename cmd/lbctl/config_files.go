@@ -20,7 +20,8 @@ import (
 
 func (c *ctl) configPut() *cobra.Command {
 	var a api.ChangeOptions
-	return confirmFlags(&cobra.Command{Use: "put NAME[=PATH]...", Short: "Replace certificates, lists or pages on all nodes", Args: cobra.MinimumNArgs(1),
+	return confirmFlags(&cobra.Command{Use: "put NAME[=PATH]...",
+		Short: "Replace certificates, lists or pages on all nodes", Args: cobra.MinimumNArgs(1),
 		Long: `Replace the contents of files that the shared configuration refers to, on all nodes and
 in one generation. NAME is the file or certificate directory exactly as written in the
 configuration. lbctl reads it with your permissions, from PATH if you give one. Pass a
@@ -73,7 +74,8 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 	r := fileReader{files: map[string]api.File{}}
 	for _, name := range named.Names {
 		if !written()[name] {
-			c.printError("lbctl: the node asks for %q, but %s does not refer to that file, so it is not sent; if the name comes from a variable, set the variable here too", name, file)
+			c.printError("lbctl: the node asks for %q, but %s does not refer to that file, so it is not sent; "+
+				"if the name comes from a variable, set the variable here too", name, file)
 			continue
 		}
 		switch err := r.read(name, locate(name, filepath.Dir(file), named.Directory)); {

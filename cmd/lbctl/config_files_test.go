@@ -42,7 +42,8 @@ routes:
 			t.Fatal(err)
 		}
 	}
-	stop, err := serve("lbd.sock", greedyNode{newFakeNode("file"), api.NamedFiles{Names: append(names, "elsewhere", "home/"), Directory: "home"}})
+	stop, err := serve("lbd.sock",
+		greedyNode{newFakeNode("file"), api.NamedFiles{Names: append(names, "elsewhere", "home/"), Directory: "home"}})
 	if err != nil {
 		t.Fatal(err)
 	}

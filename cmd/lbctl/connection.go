@@ -23,7 +23,8 @@ request is waiting for. Flows of L4 services bypass the workers, so they are not
 		Example: `  lbctl connection list --client 203.0.113.0/24
   lbctl connection list --route cart --request-age 30s`})
 	selector := c.connectionFlags(cmd)
-	limit := cmd.Flags().Int("limit", stats.DefaultConnections, fmt.Sprintf("list at most this `number` of connections, up to %d", stats.MaxConnections))
+	limit := cmd.Flags().Int("limit", stats.DefaultConnections,
+		fmt.Sprintf("list at most this `number` of connections, up to %d", stats.MaxConnections))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := selector()
 		if err != nil {
@@ -78,7 +79,8 @@ Clients can connect again.`,
 			return err
 		}
 		if silent := append(nodes, closed.Unanswered...); silent != nil {
-			return timeout{errors.New("these nodes or workers did not respond, and may still have such connections: " + words.SomeOf(silent))}
+			return timeout{errors.New("these nodes or workers did not respond, and may still have such connections: " +
+				words.SomeOf(silent))}
 		}
 		return nil
 	}
@@ -107,13 +109,17 @@ func (c *ctl) connectionFlags(cmd *cobra.Command) func() (stats.ConnectionSelect
 }
 
 func connectionTable(all []stats.Connection) *table {
-	t := &table{narrow: 9, heads: []string{"CLIENT", "LISTENER", "PROTOCOL", "AGE", "STATE", "ROUTE", "BACKEND", "REQUEST AGE", "REQUEST", "REQUESTS", "WORKER"}}
+	t := &table{
+		narrow: 9, heads: []string{"CLIENT", "LISTENER", "PROTOCOL", "AGE", "STATE", "ROUTE", "BACKEND",
+			"REQUEST AGE", "REQUEST", "REQUESTS", "WORKER"},
+	}
 	for _, c := range all {
 		var route, age, request string
 		if r := c.Request; r != nil {
 			route, age, request = r.Route, span(r.Age), strings.TrimSpace(r.Method+" "+r.Host+r.Path)
 		}
-		t.add(c.Client.String(), c.Client, c.Listener, c.Protocol, span(c.Age), c.State, route, c.Backend, age, request, c.Requests, c.Worker)
+		t.add(c.Client.String(), c.Client, c.Listener, c.Protocol, span(c.Age), c.State, route,
+			c.Backend, age, request, c.Requests, c.Worker)
 	}
 	return withColumn(t, 0, "NODE", all, func(c stats.Connection) string { return c.Node })
 }

@@ -25,7 +25,8 @@ func TestEveryCommandIsInATranscript(t *testing.T) {
 			return
 		}
 		path := strings.TrimPrefix(cmd.CommandPath(), "lbctl ")
-		run := regexp.MustCompile(`(?m)^(?:(?:status|await) \d|(?:watch|within) (?:'[^']*'|\S+)) (?:--addr \S+ )?` + regexp.QuoteMeta(path) + `\b`)
+		run := regexp.MustCompile(`(?m)^(?:(?:status|await) \d|(?:watch|within) (?:'[^']*'|\S+)) (?:--addr \S+ )?` +
+			regexp.QuoteMeta(path) + `\b`)
 		if !run.MatchString(real) {
 			t.Errorf("no transcript of testdata/real runs lbctl %s", path)
 		}

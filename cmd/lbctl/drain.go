@@ -127,7 +127,8 @@ func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied
 		return name + ": " + left, over && err == nil, err
 	})
 	if late := (timeout{}); errors.As(err, &late) {
-		return timeout{fmt.Errorf("%w; draining continues; %s`lbctl %s undrain %s` cancels it", late.error, strings.ReplaceAll(d.abort, "NAME", name), d.noun, name)}
+		return timeout{fmt.Errorf("%w; draining continues; %s`lbctl %s undrain %s` cancels it",
+			late.error, strings.ReplaceAll(d.abort, "NAME", name), d.noun, name)}
 	}
 	return err
 }

@@ -15,7 +15,9 @@ import (
 func (c *ctl) events() *cobra.Command {
 	var watch, all bool
 	var last int
-	cmd := &cobra.Command{Use: "events", Short: "List events, such as problems, ejections, drains and reloads, with their reasons", Args: cobra.NoArgs}
+	cmd := &cobra.Command{
+		Use: "events", Short: "List events, such as problems, ejections, drains and reloads, with their reasons", Args: cobra.NoArgs,
+	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "print the new events of this node until interrupted")
 	cmd.Flags().IntVarP(&last, "last", "n", 50, "number of past events to print")
 	cmd.Flags().BoolVar(&all, "all", false, "include epoch events, which follow each change of cluster membership")

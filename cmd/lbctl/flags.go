@@ -20,7 +20,8 @@ func dryRunFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 
 // confirmFlags adds the flags of a change that lbd can revert.
 func confirmFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
-	cmd.Flags().DurationVar(&a.Confirm, "confirm", 0, "revert the change unless \"lbctl config confirm\" runs within this time, such as 60s")
+	cmd.Flags().DurationVar(&a.Confirm, "confirm", 0,
+		"revert the change unless \"lbctl config confirm\" runs within this time, such as 60s")
 	return forceFlag(requestFlag(dryRunFlags(cmd, a), a), a)
 }
 
@@ -32,6 +33,7 @@ func forceFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 
 // requestFlag adds the flag --request-id to a command that edits the shared configuration.
 func requestFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
-	cmd.Flags().StringVar(&a.Request, "request-id", "", "in a cluster, apply the change at most once, even if it is sent again with this ID")
+	cmd.Flags().StringVar(&a.Request,
+		"request-id", "", "in a cluster, apply the change at most once, even if it is sent again with this ID")
 	return cmd
 }

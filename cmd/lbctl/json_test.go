@@ -131,7 +131,8 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		name := strings.Join(c.args, " ")
 		ran = append(ran, name)
 		var out, errs bytes.Buffer
-		if code := run(t.Context(), append(c.args, "--addr", path, "-o", "json"), strings.NewReader("secret\n"), &out, &errs); code != exitOK && code != exitDiffers && c.schema != "findings" && c.schema != "cache-warm" {
+		if code := run(t.Context(), append(c.args, "--addr", path, "-o", "json"), strings.NewReader("secret\n"),
+			&out, &errs); code != exitOK && code != exitDiffers && c.schema != "findings" && c.schema != "cache-warm" {
 			t.Errorf("%s: exit %d: %s", name, code, &errs)
 			continue
 		}
@@ -147,7 +148,8 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		for _, e := range admintest.Conforms(schema, schema, out.Bytes()) {
 			t.Errorf("%s: %s", name, e)
 		}
-		if !slices.Contains([]string{"findings", "version", "key", "password", "cache-warm", "backup"}, c.schema) { // of this host, of this build, another one each time
+		// of this host, of this build, another one each time
+		if !slices.Contains([]string{"findings", "version", "key", "password", "cache-warm", "backup"}, c.schema) {
 			compareOutput(t, name, out.Bytes())
 		}
 	}
@@ -170,7 +172,8 @@ func results(cmd *cobra.Command) (names []string) {
 		names = append(names, results(sub)...)
 	}
 	withoutJSON := []string{"schema", "capture", "worker profile", "node ready"} // they write a file, or only set the exit code
-	if name := strings.TrimPrefix(cmd.CommandPath(), "lbctl "); !cmd.HasSubCommands() && !cmd.Hidden && !slices.Contains(withoutJSON, name) {
+	if name := strings.TrimPrefix(cmd.CommandPath(), "lbctl "); !cmd.HasSubCommands() && !cmd.Hidden &&
+		!slices.Contains(withoutJSON, name) {
 		names = append(names, name)
 	}
 	return names

@@ -17,7 +17,11 @@ func TestTheManualIsThatOfTheCommands(t *testing.T) {
 			{"9", "the store of the cluster has no quorum; nothing was changed"},
 			{"10", "config diff has found differences"},
 		}},
-		{Head: "Environment", Terms: [][2]string{{"LBCTL_ADDR", "path of the admin socket, if --addr is not set"}, {"NO_COLOR", "disables colours on a terminal"}}},
+		{
+			Head: "Environment",
+			Terms: [][2]string{{"LBCTL_ADDR", "path of the admin socket, if --addr is not set"},
+				{"NO_COLOR", "disables colours on a terminal"}},
+		},
 		{Head: "Files", Terms: [][2]string{{"/run/lbd/lbd.sock", "the admin socket, which root and the group lbd-admin can use"}}},
 		{Head: "See also", Text: []string{"lbd(8), lbd.yaml(5)"}},
 	}}

@@ -15,7 +15,8 @@ import (
 )
 
 func (c *ctl) node() *cobra.Command {
-	return noun("node", "List, drain and stop nodes", c.nodeList(), c.drain(c.nodeDrains()), c.undrain(c.nodeDrains()), c.nodeLeave(), c.nodeReady())
+	return noun("node", "List, drain and stop nodes", c.nodeList(), c.drain(c.nodeDrains()), c.undrain(c.nodeDrains()),
+		c.nodeLeave(), c.nodeReady())
 }
 
 func (c *ctl) nodeReady() *cobra.Command {
@@ -56,7 +57,10 @@ says whether the node has the same configuration and forwarding table as this on
 }
 
 func nodeTable(all []admin.Node) *table {
-	t := &table{narrow: 5, heads: []string{"NODE", "STATE", "SHARE", "CONNECTIONS", "SYNC", "ADDRESS", "VIEW", "GENERATION", "SHARED CONFIG", "SINCE", "WEIGHT"}}
+	t := &table{
+		narrow: 5, heads: []string{"NODE", "STATE", "SHARE", "CONNECTIONS", "SYNC", "ADDRESS", "VIEW",
+			"GENERATION", "SHARED CONFIG", "SINCE", "WEIGHT"},
+	}
 	for _, n := range all {
 		name := n.Name
 		if n.Self {
@@ -66,7 +70,8 @@ func nodeTable(all []admin.Node) *table {
 		if n.Connections != nil {
 			connections = *n.Connections
 		}
-		t.add(n.Name, name, n.State, shareOf(n, all), connections, inSync(n), n.Address, fmt.Sprintf("%04x", n.View), orDash(n.Generation), orDash(n.SharedGeneration), age(n.Since), n.Weight)
+		t.add(n.Name, name, n.State, shareOf(n, all), connections, inSync(n), n.Address, fmt.Sprintf("%04x", n.View),
+			orDash(n.Generation), orDash(n.SharedGeneration), age(n.Since), n.Weight)
 	}
 	return t
 }

@@ -49,7 +49,8 @@ password.`,
 			}
 			return c.printResult(passwordHash{string(hash)}, string(hash), "%s", hash)
 		}}
-	cmd.Flags().IntVar(&cost, "cost", config.MinPasswordCost, fmt.Sprintf("cost of the hash, %d to %d", config.MinPasswordCost, config.MaxPasswordCost))
+	cmd.Flags().IntVar(&cost, "cost", config.MinPasswordCost,
+		fmt.Sprintf("cost of the hash, %d to %d", config.MinPasswordCost, config.MaxPasswordCost))
 	return cmd
 }
 

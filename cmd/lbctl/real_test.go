@@ -111,7 +111,10 @@ func (r *rigs) setup(e *testscript.Env) error {
 	e.Setenv("lbd", r.lbd)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	one := &rig{lbd: r.lbd, work: e.WorkDir, daemons: map[string]*exec.Cmd{}, gates: map[string]chan struct{}{}, asked: make(chan struct{}, 8), failed: make(chan error, 8)}
+	one := &rig{
+		lbd: r.lbd, work: e.WorkDir, daemons: map[string]*exec.Cmd{}, gates: map[string]chan struct{}{},
+		asked: make(chan struct{}, 8), failed: make(chan error, 8),
+	}
 	r.all[e.WorkDir] = one
 	e.Defer(func() {
 		for _, g := range one.gates {
@@ -174,7 +177,8 @@ func (r *rig) start(args []string) { r.run(args, r.lbd) }
 
 // startApart does so in a network of its own, which has eth0 with 10.0.0.1/24.
 func (r *rig) startApart(args []string) {
-	r.run(args, "unshare", "-n", "sh", "-ec", `ip link set lo up; ip link add eth0 type veth peer name other; ip addr add 10.0.0.1/24 dev eth0; ip link set other up; ip link set eth0 up; exec "$0" "$@"`, r.lbd)
+	r.run(args, "unshare", "-n", "sh", "-ec",
+		`ip link set lo up; ip link add eth0 type veth peer name other; ip addr add 10.0.0.1/24 dev eth0; ip link set other up; ip link set eth0 up; exec "$0" "$@"`, r.lbd)
 }
 
 // datagrams ADDRESS PORT has frames with UDP arrive at the daemon that started

@@ -50,12 +50,15 @@ func (c *ctl) root() *cobra.Command {
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error { return c.check(cmd) },
 	}
 	flags := root.PersistentFlags()
-	flags.StringVar(&c.address, "addr", "", "path of the admin socket, or ssh://[USER@]HOST[:PORT][/SOCKET] (default: $LBCTL_ADDR, then the default of admin.socket)")
+	flags.StringVar(&c.address,
+		"addr", "", "path of the admin socket, or ssh://[USER@]HOST[:PORT][/SOCKET] (default: $LBCTL_ADDR, "+
+			"then the default of admin.socket)")
 	flags.StringVarP(&c.format, "output", "o", "table", "output format: table, wide, json, yaml or name")
 	root.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(formats, cobra.ShellCompDirectiveNoFileComp))
 	root.SetVersionTemplate("lbctl {{.Version}}\n")
 	addGroup(root, "Find out what happens:", c.status(), c.why(), c.explain(), c.events(), c.top(), c.connection(), c.capture(), c.doctor())
-	addGroup(root, "Manage sites and their traffic:", c.config(), c.listener(), c.route(), c.pool(), c.backend(), c.service(), c.cert(), c.cache(), c.canary(), c.ban())
+	addGroup(root, "Manage sites and their traffic:", c.config(), c.listener(), c.route(), c.pool(),
+		c.backend(), c.service(), c.cert(), c.cache(), c.canary(), c.ban())
 	addGroup(root, "Manage nodes:", c.node(), c.worker(), c.cluster(), c.upgrade())
 	root.AddCommand(c.schema(), c.password(), c.version(), c.dialStdio())
 	c.markBegin(root)
@@ -210,7 +213,9 @@ func withTimeout(cmd *cobra.Command) (context.Context, context.CancelFunc) {
 // large configuration on a busy host can take arbitrarily long. The daemon limits each of its own steps.
 func whileAlive(ctx context.Context, probe func(context.Context) error) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	silent := time.AfterFunc(requestTimeout, func() { cancel(fmt.Errorf("no response for %s: %w", requestTimeout, context.DeadlineExceeded)) })
+	silent := time.AfterFunc(requestTimeout, func() {
+		cancel(fmt.Errorf("no response for %s: %w", requestTimeout, context.DeadlineExceeded))
+	})
 	go func() {
 		defer silent.Stop()
 		for {

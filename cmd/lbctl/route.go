@@ -12,7 +12,8 @@ import (
 
 func (c *ctl) route() *cobra.Command {
 	return noun("route", "Show routes",
-		list(c, "List routes in the order in which they are matched", func(s admin.Status) (any, *table) { return s.Routes, routeTable(s.Routes) }))
+		list(c, "List routes in the order in which they are matched",
+			func(s admin.Status) (any, *table) { return s.Routes, routeTable(s.Routes) }))
 }
 
 func routeTable(all []admin.Route) *table {

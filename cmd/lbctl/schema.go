@@ -13,7 +13,8 @@ import (
 
 // ownOutputs maps names to the lbctl outputs that are not part of the admin API.
 var ownOutputs = map[string]any{
-	"findings": []doctor.Finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{}, "key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},
+	"findings": []doctor.Finding{}, "version": versions{}, "key": clusterKey{}, "password": passwordHash{},
+	"key-change": keyChanged{}, "backup": backupWritten{}, "certificate-renewal": admin.CertificateRequest{},
 	"canaries": []api.Canary{}, "canary-command": api.CanaryCommand{},
 	"worker-drain": drainedWorker{}, "upgrade": upgraded{},
 	"cache-warm": []warmed{}, "backend-override": api.BackendOverride{}, "drain": admin.DrainRequest{}, "leave": admin.LeaveRequest{},

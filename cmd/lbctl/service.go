@@ -10,12 +10,17 @@ import (
 
 func (c *ctl) service() *cobra.Command {
 	return noun("service", "Show L4 services, which forward packets to backends",
-		list(c, "List services with their pools and traffic", func(s admin.Status) (any, *table) { return s.Services, serviceTable(s.Services) }),
+		list(c, "List services with their pools and traffic", func(s admin.Status) (any, *table) {
+			return s.Services, serviceTable(s.Services)
+		}),
 		c.serviceShow())
 }
 
 func serviceTable(all []admin.Service) *table {
-	t := &table{narrow: 8, heads: []string{"SERVICE", "BIND", "PROTOCOL", "FORWARD", "POOL", "USABLE", "CONNECTIONS", "OPEN", "PACKETS", "BYTES", "AFFINITY"}}
+	t := &table{
+		narrow: 8, heads: []string{"SERVICE", "BIND", "PROTOCOL", "FORWARD", "POOL", "USABLE", "CONNECTIONS",
+			"OPEN", "PACKETS", "BYTES", "AFFINITY"},
+	}
 	for _, s := range all {
 		t.add(s.Name, s.Name, s.Bind, s.Protocol, s.Forward, s.Pool, usable(s.Usable, s.Backends),
 			whole(s.Connections), openFlows(s, s.Flows), whole(s.Packets), whole(s.Bytes), s.Affinity)

@@ -28,7 +28,8 @@ func typing(t *testing.T, socket string, shell ...string) *typist {
 	t.Helper()
 	c := exec.Command(shell[0], shell[1:]...)
 	home := t.TempDir()
-	c.Env = append(os.Environ(), "LBCTL_ADDR="+socket, "TERM=xterm", "PS1=> ", "HOME="+home, "ZDOTDIR="+home, "INPUTRC=/dev/null", "HISTFILE=")
+	c.Env = append(os.Environ(), "LBCTL_ADDR="+socket, "TERM=xterm", "PS1=> ", "HOME="+home, "ZDOTDIR="+
+		home, "INPUTRC=/dev/null", "HISTFILE=")
 	c.Dir = home
 	w := &typist{t: t, tty: startOnTerminal(t, 200, 50, c)}
 	var reading sync.WaitGroup
@@ -143,7 +144,8 @@ func TestBashCompletesWithItsPackage(t *testing.T) {
 func TestZshCompletes(t *testing.T) {
 	needs(t, "zsh")
 	w := typing(t, known(t, newFakeNode("shared")), "zsh", "-f", "-i")
-	w.types(fmt.Sprintf("fpath=(%s $fpath); autoload -U compinit; compinit -u -D; echo re''ady\n", filepath.Dir(completionOf(t, "zsh", "_lbctl"))), "ready")
+	w.types(fmt.Sprintf("fpath=(%s $fpath); autoload -U compinit; compinit -u -D; echo re''ady\n",
+		filepath.Dir(completionOf(t, "zsh", "_lbctl"))), "ready")
 	w.types("lbctl backend dr\t", "drain $")
 	w.types("ap\t", `app/10\.0\.1\.`)
 	w.types("2\t", `2\\?:8080`)

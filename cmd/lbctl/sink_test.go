@@ -21,7 +21,8 @@ func TestWhatIsNotWrittenIsAnError(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stop()
-	for _, line := range []string{"status", "explain http://shop.example/", "why backend app/10.0.1.1:8080", "top --count 1", "version", "config show"} {
+	for _, line := range []string{"status", "explain http://shop.example/", "why backend app/10.0.1.1:8080",
+		"top --count 1", "version", "config show"} {
 		var errs bytes.Buffer
 		args := append(strings.Fields(line), "--addr", path)
 		if code := run(t.Context(), args, nil, full, &errs); code != exitError || !strings.Contains(errs.String(), "no space left") {

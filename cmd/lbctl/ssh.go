@@ -82,7 +82,8 @@ func dialSSH(ctx context.Context, address string) (net.Conn, error) {
 }
 
 func (c *ctl) dialStdio() *cobra.Command {
-	return &cobra.Command{Use: "dial-stdio", Short: "Connect standard input and output to the socket, for --addr ssh://HOST", Hidden: true, Args: cobra.NoArgs,
+	return &cobra.Command{Use: "dial-stdio", Short: "Connect standard input and output to the socket, for --addr ssh://HOST",
+		Hidden: true, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			conn, err := new(net.Dialer).DialContext(cmd.Context(), "unix", c.socket())
 			if err != nil {

@@ -59,7 +59,8 @@ func (c *ctl) showStatus(s admin.Status) error {
 
 func writeStatus(w io.Writer, s admin.Status, wide bool) error {
 	fmt.Fprintf(w, "%s  %s  generation %s  configured %s  up %s\n", s.Node, s.Condition(), s.Generation, owner(s), age(s.Started))
-	fmt.Fprintf(w, "fast path %s  connections %d  requests in progress %d%s\n", fastpath(s.Fastpath, wide), s.Connections, s.Requests, words.Coverage(s.Summed, s.Unanswered))
+	fmt.Fprintf(w, "fast path %s  connections %d  requests in progress %d%s\n",
+		fastpath(s.Fastpath, wide), s.Connections, s.Requests, words.Coverage(s.Summed, s.Unanswered))
 	if s.Store != nil {
 		fmt.Fprintln(w, storeLine(*s.Store))
 	}

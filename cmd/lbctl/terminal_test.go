@@ -119,7 +119,8 @@ func (w *terminal) runReader() {
 // resize changes the size of the window, and the kernel signals the program.
 func (w *terminal) resize(width, height int) {
 	w.t.Helper()
-	if err := unix.IoctlSetWinsize(int(w.master.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: uint16(height), Col: uint16(width)}); err != nil {
+	if err := unix.IoctlSetWinsize(int(w.master.Fd()), unix.TIOCSWINSZ,
+		&unix.Winsize{Row: uint16(height), Col: uint16(width)}); err != nil {
 		w.t.Fatal(err)
 	}
 	w.mu.Lock()
@@ -253,8 +254,10 @@ func (w *terminal) picture(name string) {
 	if err := os.WriteFile(file, []byte(page), 0o644); err != nil {
 		w.t.Fatal(err)
 	}
-	c := exec.Command(chromium, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--no-first-run", "--disable-background-networking",
-		"--user-data-dir="+w.t.TempDir(), fmt.Sprintf("--window-size=%d,%d", width*9+24, height*18+24), "--screenshot="+filepath.Join(dir, name+".png"), "file://"+file)
+	c := exec.Command(chromium, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars",
+		"--no-first-run", "--disable-background-networking",
+		"--user-data-dir="+w.t.TempDir(), fmt.Sprintf("--window-size=%d,%d", width*9+24, height*18+24), "--screenshot="+
+			filepath.Join(dir, name+".png"), "file://"+file)
 	if out, err := c.CombinedOutput(); err != nil {
 		w.t.Errorf("draw %s: %v\n%.500s", name, err, out)
 	}

@@ -103,12 +103,14 @@ func TestTopOnATerminal(t *testing.T) {
 	t.Parallel()
 	testenv.NeedPrograms(t, "stty")
 	lbctl, socket := topWorld(t)
-	shell := exec.Command("sh", "-c", "echo before; "+lbctl+" --addr "+socket+" top --every 500ms; echo after $?; stty -a | grep -o ' -*icanon'")
+	shell := exec.Command("sh", "-c", "echo before; "+lbctl+" --addr "+socket+
+		" top --every 500ms; echo after $?; stty -a | grep -o ' -*icanon'")
 	shell.Env = append(os.Environ(), "TERM=xterm", "NO_COLOR=", "LC_ALL=C.UTF-8")
 	w := onTerminal(t, 110, 22, shell)
 	w.until("rates, errors and a backend that is down", func(text string) bool {
 		rate := rateOfAll.FindStringSubmatch(text)
-		return rate != nil && rate[1] != "0" && strings.Contains(text, "shop/127.0.0.1:") && strings.Contains(text, " down ") && strings.Contains(text, "ms")
+		return rate != nil && rate[1] != "0" && strings.Contains(text, "shop/127.0.0.1:") &&
+			strings.Contains(text, " down ") && strings.Contains(text, "ms")
 	})
 	w.until("whose backend's errors they are", func(text string) bool {
 		errors := regexp.MustCompile(`api/\S+ +up +\d+ +\d+ +\S+ +(\S+)`).FindStringSubmatch(text)

@@ -126,7 +126,10 @@ func (c *ctl) awaitOldWorkers(cmd *cobra.Command, before admin.Status, limit tim
 func isLingering(w api.Worker) bool { return w.State == "lingering" }
 
 func workerTable(all []api.Worker) *table {
-	t := &table{narrow: 6, heads: []string{"WORKER", "PID", "STATE", "CONNECTIONS", "VERSION", "SINCE", "GENERATION", "SLOTS", "RESTARTS", "DETAIL"}}
+	t := &table{
+		narrow: 6, heads: []string{"WORKER", "PID", "STATE", "CONNECTIONS", "VERSION", "SINCE",
+			"GENERATION", "SLOTS", "RESTARTS", "DETAIL"},
+	}
 	for _, w := range all {
 		t.add(w.Name, w.Name, w.PID, w.State, w.Connections, w.Version, age(w.Since), w.Generation, w.Slots, w.Restarts, w.Detail)
 	}

@@ -18,7 +18,8 @@ import (
 
 func (c *ctl) whyBackend() *cobra.Command {
 	return c.coverCluster(&cobra.Command{
-		Use: "backend POOL/ADDRESS", Short: "Explain why a backend does or does not get requests", Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend,
+		Use: "backend POOL/ADDRESS", Short: "Explain why a backend does or does not get requests",
+		Args: cobra.ExactArgs(1), ValidArgsFunction: c.completeBackend,
 		Long: `Explain why a backend does or does not get requests. The output shows its source, the
 results and durations of its last health checks, its last failed requests with their
 errors, ejections, events, and operator commands.`,

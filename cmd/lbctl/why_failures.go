@@ -17,7 +17,8 @@ import (
 const shownFailures = 20
 
 func (c *ctl) why() *cobra.Command {
-	cmd := noun("why", "List the last failed requests with their errors, or explain a backend", c.whyBackend(), c.whyListener(), c.whyRoute())
+	cmd := noun("why", "List the last failed requests with their errors, or explain a backend",
+		c.whyBackend(), c.whyListener(), c.whyRoute())
 	cmd.Long = `List the last failures of all nodes, newest first: errors, rejections such as 404 and
 429, attempts that were retried, malformed requests, and TLS handshakes. Each line shows
 the client, the path without its query, and the error text or gRPC status.
@@ -66,7 +67,9 @@ in lbctl route list, or its conditions as lbctl status quotes them.`}
 // listingFailures makes a command list the failed requests. Given an argument, it lists only those for which nameOf
 // returns that name. resolve maps an argument, such as a route number, to the object's name, or to "" if there is no
 // such object.
-func (c *ctl) listingFailures(cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string) *cobra.Command {
+func (c *ctl) listingFailures(
+	cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string,
+) *cobra.Command {
 	last := cmd.Flags().UintP("last", "n", shownFailures, "number of failures to print, taken from each cause in turn")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx, cancel := withTimeout(cmd)
@@ -85,8 +88,9 @@ func (c *ctl) listingFailures(cmd *cobra.Command, nameOf func(stats.FailedReques
 				name = resolve(s, name)
 			}
 			if name == "" {
-				return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: fmt.Sprintf("there is no %s %q", cmd.Name(), args[0]),
-					Hint: fmt.Sprintf("`lbctl %s list` lists them", cmd.Name())}
+				return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound,
+					Detail: fmt.Sprintf("there is no %s %q", cmd.Name(), args[0]),
+					Hint:   fmt.Sprintf("`lbctl %s list` lists them", cmd.Name())}
 			}
 			all = slices.DeleteFunc(all, func(r stats.FailedRequest) bool { return nameOf(r) != name })
 		}

@@ -71,7 +71,8 @@ func handoverOfWorker(s admin.Status, name string) handover {
 }
 
 func (c *ctl) workerCrashes() *cobra.Command {
-	return c.coverCluster(&cobra.Command{Use: "crashes [PID]", Short: "List worker crashes with their cause and last requests", Args: cobra.MaximumNArgs(1),
+	return c.coverCluster(&cobra.Command{Use: "crashes [PID]",
+		Short: "List worker crashes with their cause and last requests", Args: cobra.MaximumNArgs(1),
 		Long: `List the last crashes, newest first. With a PID, show the details of one crash: the
 output of the Go runtime or the signal, and the last requests of each thread,
 including the requests in progress. This works without core files.`,
@@ -90,15 +91,21 @@ including the requests in progress. This works without core files.`,
 					return c.showCrash(one)
 				}
 			}
-			return &admin.Error{Status: 404, Code: admin.CodeNotFound, Detail: "no crash of a worker with pid " + args[0] + " is recorded", Hint: "`lbctl worker crashes` lists the crashes"}
+			return &admin.Error{
+				Status: 404, Code: admin.CodeNotFound, Detail: "no crash of a worker with pid " + args[0] +
+					" is recorded", Hint: "`lbctl worker crashes` lists the crashes",
+			}
 		}})
 }
 
 func crashTable(all []stats.Crash) *table {
-	t := &table{narrow: 7, heads: []string{"TIME", "WORKER", "PID", "CAUSE", "OUTPUT", "REQUESTS", "IN PROGRESS", "FAILED", "VERSION", "UPTIME"}}
+	t := &table{
+		narrow: 7, heads: []string{"TIME", "WORKER", "PID", "CAUSE", "OUTPUT", "REQUESTS", "IN PROGRESS", "FAILED", "VERSION", "UPTIME"},
+	}
 	for _, x := range all {
 		said, _, _ := strings.Cut(x.Output, "\n")
-		t.add(strconv.Itoa(x.PID), stamp(x.Time), x.Worker, x.PID, x.How, orDash(said), x.Begun, x.Begun-x.Ended, x.Failed, x.Version, x.Time.Sub(x.Started).Round(time.Second))
+		t.add(strconv.Itoa(x.PID), stamp(x.Time), x.Worker, x.PID, x.How, orDash(said), x.Begun,
+			x.Begun-x.Ended, x.Failed, x.Version, x.Time.Sub(x.Started).Round(time.Second))
 	}
 	return withColumn(t, 1, "NODE", all, func(x stats.Crash) string { return x.Node })
 }
@@ -106,7 +113,8 @@ func crashTable(all []stats.Crash) *table {
 // showCrash prints the details of a crash.
 func (c *ctl) showCrash(x stats.Crash) error {
 	if c.format == "table" || c.format == "wide" {
-		fmt.Fprintf(c.out, "worker %s (pid %d, lbd %s), after %v: %s\n%d requests, %d in progress, %d failed\n\n", x.Worker, x.PID, x.Version,
+		fmt.Fprintf(c.out, "worker %s (pid %d, lbd %s), after %v: %s\n%d requests, %d in progress, %d failed\n\n",
+			x.Worker, x.PID, x.Version,
 			x.Time.Sub(x.Started).Round(time.Second), x.How, x.Begun, x.Begun-x.Ended, x.Failed)
 	}
 	t := &table{heads: []string{"TIME", "THREAD", "LISTENER", "ROUTE", "REQUEST", "STATUS", "DURATION"}}

@@ -14,7 +14,8 @@ func (c *ctl) workerProfile() *cobra.Command {
 	var r api.ProfileRequest
 	var file string
 	cmd := &cobra.Command{
-		Use: "profile [WORKER]", Short: "Write a profile of a worker for go tool pprof", Args: cobra.MaximumNArgs(1), ValidArgsFunction: c.completeWorker,
+		Use: "profile [WORKER]", Short: "Write a profile of a worker for go tool pprof", Args: cobra.MaximumNArgs(1),
+		ValidArgsFunction: c.completeWorker,
 		Long: `Write a profile of the Go runtime in a worker, by default in the first one. It
 includes the filters and handlers of your own program. The worker keeps serving, and
 records one profile at a time.`,

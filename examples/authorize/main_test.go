@@ -39,7 +39,8 @@ func TestAuthorize(t *testing.T) {
 	})
 	app := serve(t, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("X-User")) })
 	document := func(service string) string {
-		return fmt.Sprintf("routes: [ { filters: [ authorize: { url: %q } ], pool: app } ]\npools: { app: { backends: [%q] } }", service, strings.TrimPrefix(app, "http://"))
+		return fmt.Sprintf("routes: [ { filters: [ authorize: { url: %q } ], pool: app } ]\npools: { app: { backends: [%q] } }",
+			service, strings.TrimPrefix(app, "http://"))
 	}
 	p := l7test.Start(t, map[string]l7.Builder{"authorize": authorize}, document(service))
 	get := func(ctx context.Context, authorization string) (int, string) {

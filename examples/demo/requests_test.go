@@ -12,7 +12,8 @@ func TestTheDemoWritesAShortLineForEachRequest(t *testing.T) {
 	w := &lineWriter{out: &out, format: shortLine}
 	for _, piece := range []string{
 		`{"time":"2026-03-01T12:00:00.007Z","client":"192.0.2.1:5000","method":"GET","path":"/a?b=c","status":200,"backend":"127.0.0.1:9001","dur`,
-		`ation":0.001234}` + "\n" + `{"time":"2026-03-01T12:00:01Z","method":"GET","path":"/","status":503,"reason":"no_healthy_backend","duration":0}` + "\n",
+		`ation":0.001234}` + "\n" +
+			`{"time":"2026-03-01T12:00:01Z","method":"GET","path":"/","status":503,"reason":"no_healthy_backend","duration":0}` + "\n",
 		`{"time":"2026-03-01T12:00:02Z","status":400,"reason":"bad_request","duration":0}` + "\nnot a record\n",
 	} {
 		if n, err := w.Write([]byte(piece)); n != len(piece) || err != nil {

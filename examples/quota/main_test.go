@@ -9,7 +9,8 @@ import (
 )
 
 func TestQuota(t *testing.T) {
-	p := l7test.Start(t, map[string]l7.Builder{"quota": quota}, "routes: [ { filters: [ quota: { per_minute: 2 } ], respond: { body: in } } ]")
+	p := l7test.Start(t, map[string]l7.Builder{"quota": quota},
+		"routes: [ { filters: [ quota: { per_minute: 2 } ], respond: { body: in } } ]")
 	ask := func(key string) int {
 		req, _ := http.NewRequest("GET", p.URL, nil)
 		req.Header.Set("X-API-Key", key)

@@ -71,7 +71,9 @@ func inspect(tx types.Transaction, s *l7.Session) (*types.Interruption, error) {
 	r := s.Request
 	body, complete := s.Body()
 	if !complete {
-		return nil, &l7.Error{Status: 415, Source: l7.FromClient, Reason: lb.AccessDenied, Err: errors.New("a gRPC stream cannot be checked")}
+		return nil, &l7.Error{
+			Status: 415, Source: l7.FromClient, Reason: lb.AccessDenied, Err: errors.New("a gRPC stream cannot be checked"),
+		}
 	}
 	tx.ProcessConnection(s.Client().String(), int(r.Client.Port()), r.Local.Addr().String(), int(r.Local.Port()))
 	tx.ProcessURI(r.Target, r.Method, r.Version.String())

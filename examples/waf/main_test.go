@@ -38,7 +38,8 @@ pools: { app: { backends: [%q] } }`, backend.Listener.Addr()))
 		{"/order", json, `{"note": "` + strings.Repeat("a", 4000) + `", "item": "1' UNION SELECT password FROM users--"}`, 403},
 		{"/?own=1", form, "", 418},
 	} {
-		for _, body := range []io.Reader{strings.NewReader(test.body), io.MultiReader(strings.NewReader(test.body))} { // the second is chunked
+		// the second is chunked
+		for _, body := range []io.Reader{strings.NewReader(test.body), io.MultiReader(strings.NewReader(test.body))} {
 			reached.Store(0)
 			req, _ := http.NewRequest("POST", p.URL+test.target, body)
 			req.Host = "shop.example"
@@ -49,7 +50,8 @@ pools: { app: { backends: [%q] } }`, backend.Listener.Addr()))
 			}
 			got, _ := io.ReadAll(res.Body)
 			res.Body.Close()
-			if passes := test.want == 200; res.StatusCode != test.want || passes != (reached.Load() == 1) || passes && string(got) != test.body {
+			if passes := test.want == 200; res.StatusCode != test.want || passes != (reached.Load() == 1) ||
+				passes && string(got) != test.body {
 				t.Errorf("%s %.40q: got %d %.40q, want %d", test.target, test.body, res.StatusCode, got, test.want)
 			}
 		}

@@ -73,8 +73,10 @@ func (f *fake) asked() []string {
 }
 
 func (f *fake) Status(context.Context) (Status, error) {
-	return Status{Node: "edge-1", Version: "1.2.3", Listeners: []Listener{}, Routes: []Route{}, Canaries: []api.Canary{}, Pools: []Pool{}, Services: []Service{},
-		Sources: []Source{}, Workers: []api.Worker{}, Nodes: []Node{}, Routers: []api.BGPPeer{}, VIPs: []steering.Reach{}, Problems: []api.Problem{}, Notes: []string{}}, f.heard()
+	return Status{Node: "edge-1", Version: "1.2.3", Listeners: []Listener{}, Routes: []Route{},
+		Canaries: []api.Canary{}, Pools: []Pool{}, Services: []Service{},
+		Sources: []Source{}, Workers: []api.Worker{}, Nodes: []Node{}, Routers: []api.BGPPeer{},
+		VIPs: []steering.Reach{}, Problems: []api.Problem{}, Notes: []string{}}, f.heard()
 }
 func (f *fake) Backends(context.Context) ([]Backend, error) {
 	return []Backend{{ID: "app/a:1"}}, f.heard()
@@ -113,14 +115,18 @@ func (f *fake) History(context.Context) ([]api.HistoryEntry, error) {
 }
 func (f *fake) Diff(_ context.Context, d api.Draft) (api.ChangeResult, error) {
 	text, file := d.Text, d.Name
-	return api.ChangeResult{Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Fatal: []string{file, string(text)}}, f.heard()
+	return api.ChangeResult{
+		Generation: state.Generation{Counter: 42, Node: "edge-1"}, DryRun: true, Fatal: []string{file, string(text)},
+	}, f.heard()
 }
 func (f *fake) BackendDrain(context.Context, lb.BackendID) ([]api.DrainProgress, error) {
 	return []api.DrainProgress{{Node: "edge-1", State: api.DrainBusy, Active: 2}}, nil
 }
 
 func (f *fake) ExplainBackend(_ context.Context, id string) (BackendExplanation, error) {
-	return BackendExplanation{Backend: Backend{ID: id}, Verdict: "gets requests", Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{}}, f.heard()
+	return BackendExplanation{
+		Backend: Backend{ID: id}, Verdict: "gets requests", Why: []string{}, Checks: []api.CheckResult{}, Events: []lb.Event{},
+	}, f.heard()
 }
 func (f *fake) Cache(context.Context) (Cache, error) {
 	return Cache{Traffic: []CacheTraffic{}, Reasons: []CacheReason{}}, f.heard()
@@ -137,7 +143,9 @@ func (f *fake) Profile(_ context.Context, r api.ProfileRequest) (api.Profile, er
 }
 
 func (f *fake) Crashes(context.Context) ([]stats.Crash, error) {
-	return []stats.Crash{{Worker: "1.0", PID: 4711, Recording: stats.Recording{Requests: []stats.RecordedRequest{{Method: "GET"}}}}}, f.heard()
+	return []stats.Crash{{
+		Worker: "1.0", PID: 4711, Recording: stats.Recording{Requests: []stats.RecordedRequest{{Method: "GET"}}},
+	}}, f.heard()
 }
 
 func (f *fake) Connections(_ context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
@@ -318,18 +326,21 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	if a, err := c.Diff(ctx, api.Draft{Text: []byte("x"), Name: "g.yaml"}); err != nil || a.Fatal[0] != "g.yaml" || a.Fatal[1] != "x" {
 		t.Errorf("diff: %v %v", a, err)
 	}
-	if _, err := c.EditBackend(ctx, api.BackendEdit{Action: "remove", ID: lb.BackendID{Pool: "app", Address: "a:1"}}, api.ChangeOptions{Match: "9@x"}); err != nil || f.ask.Match != "9@x" || f.edit.ID.Address != "a:1" {
+	if _, err := c.EditBackend(ctx, api.BackendEdit{Action: "remove", ID: lb.BackendID{Pool: "app", Address: "a:1"}},
+		api.ChangeOptions{Match: "9@x"}); err != nil || f.ask.Match != "9@x" || f.edit.ID.Address != "a:1" {
 		t.Errorf("edit: %+v %v", f.edit, err)
 	}
 	drain := true
-	if err := c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "a:1"}, Drain: &drain}, api.ChangeOptions{Match: "8@x"}); err != nil || f.ask.Match != "8@x" || f.order.ID.String() != "app/a:1" || !*f.order.Drain {
+	if err := c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "a:1"}, Drain: &drain},
+		api.ChangeOptions{Match: "8@x"}); err != nil || f.ask.Match != "8@x" || f.order.ID.String() != "app/a:1" || !*f.order.Drain {
 		t.Errorf("order: %+v %v", f.order, err)
 	}
 	if e, err := c.Explain(ctx, ExplainRequest{URL: "http://x/"}); err != nil || e.Verdict != "http://x/" {
 		t.Errorf("explain: %v %v", e, err)
 	}
 	var packets strings.Builder
-	if d, err := c.Capture(ctx, CaptureRequest{Flow: "192.0.2.10:80", Packets: 2}, &packets); err != nil || d != (CaptureResult{2, 3}) || packets.String() != "packets of 192.0.2.10:80" {
+	if d, err := c.Capture(ctx, CaptureRequest{Flow: "192.0.2.10:80", Packets: 2}, &packets); err != nil ||
+		d != (CaptureResult{2, 3}) || packets.String() != "packets of 192.0.2.10:80" {
 		t.Errorf("capture: %+v %v %q", d, err, packets.String())
 	}
 	if s, err := c.ExplainBackend(ctx, "app/a:1"); err != nil || s.Backend.ID != "app/a:1" {
@@ -337,22 +348,29 @@ func TestEveryCallReachesTheNodeAndComesBack(t *testing.T) {
 	}
 	f.calls = nil
 	for name, err := range map[string]error{
-		"history": second(c.History(ctx)), "traffic": second(c.Traffic(ctx)), "certificates": second(c.Certificates(ctx)), "refused": second(c.FailedRequests(ctx)), "crashes": second(c.Crashes(ctx)),
+		"history": second(c.History(ctx)), "traffic": second(c.Traffic(ctx)), "certificates": second(c.Certificates(ctx)),
+		"refused": second(c.FailedRequests(ctx)), "crashes": second(c.Crashes(ctx)),
 		"openapi": second(c.OpenAPI(ctx)),
-		"confirm": second(c.Confirm(ctx, api.ChangeOptions{})), "adopt": second(c.Adopt(ctx, api.ChangeOptions{})), "reload": second(c.Reload(ctx, api.ChangeOptions{})),
-		"release true": second(c.Release(ctx, ReleaseRequest{Discard: true}, api.ChangeOptions{})), "rollback 1@edge-1": second(c.Rollback(ctx, RollbackRequest{Generation: "1@edge-1"}, api.ChangeOptions{})),
+		"confirm": second(c.Confirm(ctx, api.ChangeOptions{})), "adopt": second(c.Adopt(ctx, api.ChangeOptions{})),
+		"reload":                  second(c.Reload(ctx, api.ChangeOptions{})),
+		"release true":            second(c.Release(ctx, ReleaseRequest{Discard: true}, api.ChangeOptions{})),
+		"rollback 1@edge-1":       second(c.Rollback(ctx, RollbackRequest{Generation: "1@edge-1"}, api.ChangeOptions{})),
 		"order listener web true": c.DrainListener(ctx, DrainRequest{Name: "web", Drain: true}, api.ChangeOptions{}),
 		"pause next":              c.CommandCanary(ctx, api.CanaryCommand{Pool: "next", Action: "pause"}, api.ChangeOptions{}),
 		"renew a.example":         c.RenewCertificate(ctx, CertificateRequest{"a.example"}, api.ChangeOptions{}),
 		"order worker 1.0 true":   c.DrainWorker(ctx, DrainRequest{Name: "1.0", Drain: true}, api.ChangeOptions{}),
-		"order node true":         c.DrainNode(ctx, DrainRequest{Drain: true}, api.ChangeOptions{}), "leave": c.Leave(ctx, LeaveRequest{}, api.ChangeOptions{}), "upgrade b": c.Upgrade(ctx, UpgradeRequest{Binary: "b"}, api.ChangeOptions{}),
-		"purge tag news": second(c.PurgeCache(ctx, api.CachePurge{Tag: "news"})), "cache": second(c.Cache(ctx)), "cache explanation": second(c.ExplainCache(ctx, ExplainRequest{})),
+		"order node true":         c.DrainNode(ctx, DrainRequest{Drain: true}, api.ChangeOptions{}),
+		"leave":                   c.Leave(ctx, LeaveRequest{}, api.ChangeOptions{}),
+		"upgrade b":               c.Upgrade(ctx, UpgradeRequest{Binary: "b"}, api.ChangeOptions{}),
+		"purge tag news":          second(c.PurgeCache(ctx, api.CachePurge{Tag: "news"})), "cache": second(c.Cache(ctx)),
+		"cache explanation": second(c.ExplainCache(ctx, ExplainRequest{})),
 	} {
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	want := []string{"adopt", "confirm", "leave", "order listener web true", "order node true", "order worker 1.0 true", "pause next", "purge tag news", "release true", "reload", "renew a.example", "rollback 1@edge-1", "upgrade b"}
+	want := []string{"adopt", "confirm", "leave", "order listener web true", "order node true", "order worker 1.0 true",
+		"pause next", "purge tag news", "release true", "reload", "renew a.example", "rollback 1@edge-1", "upgrade b"}
 	slices.Sort(f.calls)
 	if !slices.Equal(f.calls, want) {
 		t.Errorf("the node was asked for %v, want %v", f.calls, want)

@@ -59,7 +59,8 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 	ctx := t.Context()
 	drain := true
 	c.Status(ctx)
-	c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, Drain: &drain}, api.ChangeOptions{})
+	c.SetBackendOverride(ctx, api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: "10.0.0.1:80"}, Drain: &drain},
+		api.ChangeOptions{})
 	c.Apply(ctx, api.Draft{Text: []byte("pools: {}\n"), Name: "f.yaml"}, api.ChangeOptions{DryRun: true})
 	f.err = &Error{Status: http.StatusConflict, Code: CodeConflict, Detail: "another generation runs"}
 	c.Rollback(ctx, RollbackRequest{Generation: "41"}, api.ChangeOptions{Match: "40@edge-1"})
@@ -69,10 +70,16 @@ func TestEveryAttemptToChangeIsKeptWithWhoTried(t *testing.T) {
 	}
 	who := fmt.Sprintf("uid %d (pid %d)", os.Getuid(), os.Getpid())
 	for i, want := range []AuditEntry{
-		{Method: "POST", Path: "/v1/backends/override", Subject: "backend app/10.0.0.1:80", Body: map[string]any{"id": "app/10.0.0.1:80", "drain": true}},
+		{
+			Method: "POST", Path: "/v1/backends/override", Subject: "backend app/10.0.0.1:80",
+			Body: map[string]any{"id": "app/10.0.0.1:80", "drain": true},
+		},
 		{Method: "PUT", Path: "/v1/config?dry_run=true&file=f.yaml", Subject: "config", Generation: "43@edge-1", DryRun: true,
 			Body: map[string]any{"bytes": 10.0, "sha256": fmt.Sprintf("%x", sha256.Sum256([]byte("pools: {}\n")))}},
-		{Method: "POST", Path: "/v1/config/rollback", Subject: "config", Body: map[string]any{"generation": "41"}, Rejected: "LB5003 another generation runs"},
+		{
+			Method: "POST", Path: "/v1/config/rollback", Subject: "config", Body: map[string]any{"generation": "41"},
+			Rejected: "LB5003 another generation runs",
+		},
 	} {
 		g := got[i]
 		if g.By != who || g.Time.IsZero() || time.Since(g.Time) > time.Minute {
@@ -131,7 +138,8 @@ func TestAnExplanationListsTheChangesOfOperators(t *testing.T) {
 	_, c, _ := audited(t)
 	drain := true
 	for _, address := range []string{"10.0.0.1:80", "10.0.0.1:8080", "10.0.0.1:80"} {
-		if err := c.SetBackendOverride(t.Context(), api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: address}, Drain: &drain}, api.ChangeOptions{}); err != nil {
+		if err := c.SetBackendOverride(t.Context(),
+			api.BackendOverride{ID: lb.BackendID{Pool: "app", Address: address}, Drain: &drain}, api.ChangeOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -138,7 +138,8 @@ func readText(r *http.Request) ([]byte, error) {
 
 func checkContent(text []byte) error {
 	if !hasContent(text) { // more likely the output of a failed program than intent
-		return badRequest("the configuration is empty, which would remove all listeners, routes, pools and services; write {} if that is intended")
+		return badRequest("the configuration is empty, which would remove all listeners, routes, pools and services; " +
+			"write {} if that is intended")
 	}
 	return nil
 }
@@ -171,5 +172,7 @@ func badRequest(format string, args ...any) *Error {
 }
 
 func tooLarge(limit int64) *Error {
-	return &Error{Status: http.StatusRequestEntityTooLarge, Code: CodeRequest, Detail: fmt.Sprintf("the body has more than %d bytes", limit)}
+	return &Error{
+		Status: http.StatusRequestEntityTooLarge, Code: CodeRequest, Detail: fmt.Sprintf("the body has more than %d bytes", limit),
+	}
 }

@@ -79,7 +79,10 @@ func sumConnections(all []answer[stats.Connections], _ []string) stats.Connectio
 
 // Connections lists up to limit client connections.
 func (c *Client) Connections(ctx context.Context, s stats.ConnectionSelector, limit int) (found stats.Connections, err error) {
-	query := url.Values{"route": {s.Route}, "backend": {s.Backend}, "age": {s.Age.String()}, "request_age": {s.RequestAge.String()}, "limit": {strconv.Itoa(limit)}}
+	query := url.Values{
+		"route": {s.Route}, "backend": {s.Backend}, "age": {s.Age.String()}, "request_age": {s.RequestAge.String()},
+		"limit": {strconv.Itoa(limit)},
+	}
 	if s.Client.IsValid() {
 		query.Set("client", s.Client.String())
 	}

@@ -154,7 +154,9 @@ func (a *endpointServer) clusterPoints(ctx context.Context, own []Point) any {
 	return sum
 }
 
-var fileTypes = map[string]string{".html": "text/html; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".css": "text/css; charset=utf-8"}
+var fileTypes = map[string]string{
+	".html": "text/html; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".css": "text/css; charset=utf-8",
+}
 
 func serveFile(w http.ResponseWriter, r *http.Request, name string) {
 	text, err := dashboardFiles.ReadFile("dashboard/" + path.Base(name))

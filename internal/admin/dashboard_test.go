@@ -50,17 +50,27 @@ func newBusy() busy {
 func (b busy) Status(context.Context) (Status, error) {
 	long := b.began.Add(-26 * time.Hour)
 	return Status{
-		Node: "edge-1", Version: "1.4.0", Started: long, State: "serving", Generation: "42@edge-1", Owner: "file", File: "/etc/lbd/lbd.yaml",
-		Fastpath:    Fastpath{Wanted: "auto", Mode: "native", Interfaces: map[string]string{"eth0": "native"}, Epoch: "7@edge-2", View: 0xbeef},
+		Node: "edge-1", Version: "1.4.0", Started: long, State: "serving", Generation: "42@edge-1",
+		Owner: "file", File: "/etc/lbd/lbd.yaml",
+		Fastpath: Fastpath{
+			Wanted: "auto", Mode: "native", Interfaces: map[string]string{"eth0": "native"}, Epoch: "7@edge-2", View: 0xbeef,
+		},
 		Connections: 1204, Requests: 31,
 		Listeners: []Listener{{Name: "web", Bind: "192.0.2.10:80", Protocol: "http", Scope: "vip", Slots: 4, Live: 4, Connections: 800},
 			{Name: "tls", Bind: "192.0.2.10:443", Protocol: "https", Scope: "vip", Slots: 4, Live: 3, Connections: 404}},
 		Services: []Service{{Name: "dns", Bind: "192.0.2.10:53", Protocol: "udp", Forward: "ipip", Pool: "dns", Backends: 2, Usable: 2}},
-		Routes: []Route{{Index: 1, Match: "host shop.example, *.shop.example; path /api/", Filters: []string{"rate_limit", "headers"}, Target: "pool shop"},
-			{Index: 2, Label: "host " + hostile, Match: "host " + hostile, Target: "split shop:90 canary:10"}, {Index: 3, Label: "everything", Match: "everything", Target: "pool shop"}},
+		Routes: []Route{{
+			Index: 1, Match: "host shop.example, *.shop.example; path /api/", Filters: []string{"rate_limit", "headers"},
+			Target: "pool shop",
+		},
+			{Index: 2, Label: "host " + hostile, Match: "host " + hostile, Target: "split shop:90 canary:10"},
+			{Index: 3, Label: "everything", Match: "everything", Target: "pool shop"}},
 		Pools: []Pool{{Name: "shop", Balance: "least_request", Check: "http /healthz every 2s", Backends: 3, Usable: 2}},
 		Workers: []api.Worker{{Name: "3.0", PID: 4711, State: "ready", Slots: []int{0, 1}, Version: "1.4.0", Since: long},
-			{Name: "3.1", PID: 4712, State: "ready", Slots: []int{2, 3}, Version: "1.4.0", Since: long, Restarts: 1, Detail: "killed by signal 9"}},
+			{
+				Name: "3.1", PID: 4712, State: "ready", Slots: []int{2, 3}, Version: "1.4.0", Since: long,
+				Restarts: 1, Detail: "killed by signal 9",
+			}},
 		Nodes: []Node{{Name: "edge-1", Self: true, State: "serving", Weight: 4, View: 0xbeef, InSync: true},
 			{Name: "edge-2", State: "serving", Weight: 4, View: 0xbeef, InSync: true, Address: "10.0.0.12"},
 			{Name: hostile, State: "dead", Weight: 4, View: 0xbeee, Address: "10.0.0.13"}},
@@ -91,7 +101,8 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 		for _, x := range []struct{ le, share float64 }{{0.001, 0.3}, {0.002, 0.5}, {0.005, 0.9}, {0.01, 0.98}, {0.1, 1}} {
 			l.Buckets = append(l.Buckets, stats.Bucket{Le: x.le, N: uint64(n * x.share)})
 		}
-		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000, Cacheable: n / 2, Cached: n * 0.4, Latency: l,
+		return TrafficCounters{Name: name, Requests: n, Errors: n / 500, BytesIn: n * 300, BytesOut: n * 4000,
+			Cacheable: n / 2, Cached: n * 0.4, Latency: l,
 			Classes: map[string]float64{"2xx": n * 0.9, "4xx": n * 0.098, "5xx": n / 500}}
 	}
 	return Traffic{Time: time.Now(), Node: "edge-1", State: "serving",
@@ -99,7 +110,8 @@ func (b busy) Traffic(context.Context) (Traffic, error) {
 		Routes:    []TrafficCounters{flow("everything", 4000), flow("host "+hostile, 7000), flow("(none)", 10)},
 		Hosts:     []TrafficCounters{flow("*.shop.example", 7000), flow("*", 4000)},
 		Backends:  []TrafficCounters{flow("shop/10.0.1.1:8080", 7000), flow("shop/10.0.1.3:8080", 4000)},
-		Packets: []PacketCounter{{Reason: "own", Verdict: "pass", Count: 90000 * s}, {Reason: "other_owner", Verdict: "forward", Count: 60000 * s},
+		Packets: []PacketCounter{{Reason: "own", Verdict: "pass", Count: 90000 * s},
+			{Reason: "other_owner", Verdict: "forward", Count: 60000 * s},
 			{Reason: "no_owner", Verdict: "drop", Count: 20 * s}}}, nil
 }
 
@@ -131,18 +143,23 @@ func (b busy) Certificates(context.Context) ([]api.Certificate, error) {
 func (b busy) Cache(context.Context) (Cache, error) {
 	s := time.Since(b.began).Seconds()
 	return Cache{Memory: 248 << 20, Used: 96 << 20, Objects: 12040, EvictedBytes: 5 << 20,
-		Traffic: []CacheTraffic{{Listener: "web", Pool: "shop", Requests: map[string]float64{"hit": 4000 * s, "miss": 700 * s, "pass": 300 * s},
-			Bytes: map[string]float64{"hit": 1e7 * s, "miss": 2e6 * s}}},
+		Traffic: []CacheTraffic{{Listener: "web", Pool: "shop",
+			Requests: map[string]float64{"hit": 4000 * s, "miss": 700 * s, "pass": 300 * s},
+			Bytes:    map[string]float64{"hit": 1e7 * s, "miss": 2e6 * s}}},
 		Reasons: []CacheReason{{Reason: "set_cookie", Requests: 200 * s}, {Reason: hostile, Requests: 100 * s}}}, nil
 }
 
 func TestTheDashboardMayRunNothingButItself(t *testing.T) {
 	h := ReadOnly(newBusy(), Options{})
-	for path, kind := range map[string]string{"/": "text/html", "/dashboard/app.js": "text/javascript", "/dashboard/uplot.js": "text/javascript", "/dashboard/style.css": "text/css"} {
+	for path, kind := range map[string]string{
+		"/": "text/html", "/dashboard/app.js": "text/javascript", "/dashboard/uplot.js": "text/javascript",
+		"/dashboard/style.css": "text/css",
+	} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", path, nil))
 		got := w.Header()
-		if w.Code != http.StatusOK || !strings.HasPrefix(got.Get("Content-Type"), kind) || got.Get("Content-Security-Policy") != policy || got.Get("X-Content-Type-Options") != "nosniff" {
+		if w.Code != http.StatusOK || !strings.HasPrefix(got.Get("Content-Type"), kind) ||
+			got.Get("Content-Security-Policy") != policy || got.Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("GET %s: %d %v", path, w.Code, got)
 		}
 	}
@@ -158,7 +175,8 @@ func TestTheDashboardMayRunNothingButItself(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, never := range []string{"innerHTML", "outerHTML", "insertAdjacent", "document.write", "eval(", "new Function", " style=", "onclick", "//cdn", "https://"} {
+		for _, never := range []string{"innerHTML", "outerHTML", "insertAdjacent", "document.write",
+			"eval(", "new Function", " style=", "onclick", "//cdn", "https://"} {
 			if bytes.Contains(text, []byte(never)) {
 				t.Errorf("%s has %q", file, never)
 			}
@@ -275,7 +293,8 @@ func (b *browser) walk() {
 	}
 	b.Run("document.querySelector('nav a[href=\"#backends\"]').focus()", nil)
 	b.press(enter)
-	b.Until("the link goes to the backends", "location.hash === '#backends' && document.getElementById('backends').getBoundingClientRect().top < innerHeight")
+	b.Until("the link goes to the backends",
+		"location.hash === '#backends' && document.getElementById('backends').getBoundingClientRect().top < innerHeight")
 }
 
 func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
@@ -327,9 +346,11 @@ func TestTheDashboardAnswersTheFiveQuestionsAndRunsNoName(t *testing.T) {
 		t.Error("the hostile name is not shown as it is")
 	}
 
-	b.Until("a route has its target and its 4xx in one row", `/everything\tpool shop\t2 of 3(\t[\d.]+){2}\t0\t[1-9]/.test(document.getElementById("routes").innerText)`)
+	b.Until("a route has its target and its 4xx in one row",
+		`/everything\tpool shop\t2 of 3(\t[\d.]+){2}\t0\t[1-9]/.test(document.getElementById("routes").innerText)`)
 	b.Until("the epochs are omitted", `!document.getElementById("events").innerText.includes("epoch")`)
-	b.Until("the change has a dark line", `((u) => u.ctx.getImageData(Math.round(u.valToPos(points[60].time / 1000, "x", true)), u.bbox.top, 1, u.bbox.height)
+	b.Until("the change has a dark line",
+		`((u) => u.ctx.getImageData(Math.round(u.valToPos(points[60].time / 1000, "x", true)), u.bbox.top, 1, u.bbox.height)
 		.data.filter((v, i, all) => i % 4 === 2 && v < 80 && all[i + 1] > 100).length > 20)(charts.hits.u)`)
 
 	b.walk()

@@ -28,22 +28,28 @@ func metricLabels(t *testing.T) map[string][]string {
 		// Made of parts in node/samples.go.
 		"lbd_steered_binds": nil, "lbd_steered_vips": nil,
 		// Their labels stand in a variable.
-		"lbd_requests_total": {"listener", "pool", "code_class"}, "lbd_request_body_bytes_total": {"listener", "pool"}, "lbd_response_body_bytes_total": {"listener", "pool"},
-		"lbd_cache_requests_total": {"listener", "pool", "result"}, "lbd_cache_response_bytes_total": {"listener", "pool", "result"},
+		"lbd_requests_total": {"listener", "pool", "code_class"}, "lbd_request_body_bytes_total": {"listener", "pool"},
+		"lbd_response_body_bytes_total": {"listener", "pool"},
+		"lbd_cache_requests_total":      {"listener", "pool", "result"}, "lbd_cache_response_bytes_total": {"listener", "pool", "result"},
 		"lbd_route_requests_total": {"route", "code_class"}, "lbd_route_request_duration_seconds": {"route"},
 		"lbd_host_requests_total": {"host", "code_class"}, "lbd_host_request_duration_seconds": {"host"},
 		"lbd_filter_calls_total": {"filter", "phase"}, "lbd_filter_seconds_total": {"filter", "phase"},
 		"lbd_service_packets_total": {"service", "backend"}, "lbd_service_bytes_total": {"service", "backend"},
-		"lbd_service_connections_total": {"service", "backend"}, "lbd_service_share": {"service", "backend"}, "lbd_service_flows": {"service", "backend"},
+		"lbd_service_connections_total": {"service", "backend"}, "lbd_service_share": {"service", "backend"},
+		"lbd_service_flows": {"service", "backend"},
 	}
 	err := filepath.WalkDir(moduleRoot, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
-		if d.IsDir() && (slices.Contains([]string{"bench", "testdata", "dist", ".git", "packaging", "docs", "vagrant"}, d.Name()) || strings.HasPrefix(d.Name(), ".") && len(d.Name()) > 2) {
+		if d.IsDir() &&
+			(slices.Contains([]string{"bench", "testdata", "dist", ".git", "packaging", "docs", "vagrant"}, d.Name()) ||
+				strings.HasPrefix(d.Name(), ".") && len(d.Name()) > 2) {
 			return filepath.SkipDir
 		}
-		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || strings.HasSuffix(path, "admin/metrics.go") || strings.HasSuffix(path, "app/traffic.go") || strings.HasSuffix(path, "app/status.go") {
+		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") ||
+			strings.HasSuffix(path, "admin/metrics.go") || strings.HasSuffix(path, "app/traffic.go") ||
+			strings.HasSuffix(path, "app/status.go") {
 			return nil
 		}
 		text, err := os.ReadFile(path)

@@ -27,7 +27,8 @@ func describe(endpoints []endpoint) object {
 	return object{
 		"openapi": "3.1.0",
 		"info": object{"title": "Cirque admin API", "version": "1",
-			"description": "The API is available on admin.socket. admin.read_only_socket offers the endpoints that neither change the node nor return the configuration."},
+			"description": "The API is available on admin.socket. " +
+				"admin.read_only_socket offers the endpoints that neither change the node nor return the configuration."},
 		"servers":    []object{{"url": "http://lbd", "description": "the unix socket; the host name is ignored"}},
 		"paths":      paths,
 		"components": object{"schemas": s.defs},

@@ -152,7 +152,8 @@ func TestWhatIsNotDescribedIsNotThere(t *testing.T) {
 // The parameters of the description are those that are taken.
 func TestParametersAreTakenAsDescribed(t *testing.T) {
 	h := Handler(newFake(), Options{Log: slog.New(slog.DiscardHandler)})
-	good := map[string]string{"dry_run": "true", "force": "true", "confirm": "60s", "file": "f.yaml", "id": "app/10.0.0.1:80", "after": "7", "generation": "42@edge-1",
+	good := map[string]string{"dry_run": "true", "force": "true", "confirm": "60s", "file": "f.yaml",
+		"id": "app/10.0.0.1:80", "after": "7", "generation": "42@edge-1",
 		"client": "203.0.113.0/24", "age": "1m", "request_age": "30s", "limit": "10"}
 	for path, methods := range description(t, h)["paths"].(object) {
 		for method, o := range methods.(object) {

@@ -8,7 +8,8 @@ import (
 )
 
 func TestPagesOfOtherSitesReadNothingAtAdminHTTP(t *testing.T) {
-	loopback, loopback6, lan := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 9900}, &net.TCPAddr{IP: net.IPv6loopback, Port: 9900}, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 5), Port: 9900}
+	loopback, loopback6, lan := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 9900}, &net.TCPAddr{IP: net.IPv6loopback,
+		Port: 9900}, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 5), Port: 9900}
 	for _, c := range []struct {
 		bind   net.Addr
 		host   string
@@ -34,7 +35,8 @@ func TestPagesOfOtherSitesReadNothingAtAdminHTTP(t *testing.T) {
 		{lan, "10.0.0.5:9900", nil, 200},
 		{loopback, "localhost:9900", map[string]string{"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "cors"}, 403},
 		{loopback, "localhost:9900", map[string]string{"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "no-cors"}, 403},
-		{loopback, "localhost:9900", map[string]string{"Sec-Fetch-Site": "same-site", "Sec-Fetch-Mode": "cors"}, 403}, // another port of localhost
+		// another port of localhost
+		{loopback, "localhost:9900", map[string]string{"Sec-Fetch-Site": "same-site", "Sec-Fetch-Mode": "cors"}, 403},
 		{loopback, "localhost:9900", map[string]string{"Sec-Fetch-Site": "same-origin", "Sec-Fetch-Mode": "cors"}, 200},
 		{loopback, "localhost:9900", map[string]string{"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate"}, 200},
 		{lan, "lb.example:9900", map[string]string{"Origin": "http://evil.example"}, 403},

@@ -47,7 +47,8 @@ func notFoundReadOnly(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	writeError(w, &Error{Status: http.StatusNotFound, Code: CodeNotFound,
-		Detail: "there is no " + r.URL.Path, Hint: "this address has the dashboard at /, and /metrics, /healthz and /readyz; use the admin socket for the configuration"})
+		Detail: "there is no " + r.URL.Path,
+		Hint:   "this address has the dashboard at /, and /metrics, /healthz and /readyz; use the admin socket for the configuration"})
 }
 
 func thisVersion(v string) Version { return Version{Version: v, Go: runtime.Version(), API: 1} }

@@ -38,7 +38,8 @@ const (
 )
 
 var (
-	anyNode = param{"node", "string", "name of the node that responds, or * for the sum of all nodes; the header " + unansweredHeader + " lists missing ones"}
+	anyNode = param{"node", "string", "name of the node that responds, or * for the sum of all nodes; the header " +
+		unansweredHeader + " lists missing ones"}
 	oneNode = param{"node", "string", "name of the node that executes the request"}
 )
 
@@ -108,7 +109,8 @@ func Relay(ctx context.Context, c Control, o Options) func(request []byte) ([]by
 // execute serves a relayed request on this node.
 func (a *endpointServer) execute(ctx context.Context, relayed relayedRequest) relayedResponse {
 	w := relayedResponse{Clock: time.Now(), Status: http.StatusOK}
-	r, err := http.NewRequestWithContext(context.WithValue(ctx, peerKey{}, client{name: relayed.By}), relayed.Method, relayed.URI, bytes.NewReader(relayed.Body))
+	r, err := http.NewRequestWithContext(context.WithValue(ctx, peerKey{}, client{name: relayed.By}),
+		relayed.Method, relayed.URI, bytes.NewReader(relayed.Body))
 	if err != nil {
 		writeError(&w, badRequest("%v", err))
 		return w
@@ -122,7 +124,9 @@ func (a *endpointServer) execute(ctx context.Context, relayed relayedRequest) re
 			return w
 		}
 	}
-	writeError(&w, &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: "other nodes cannot request " + r.Method + " " + r.URL.Path})
+	writeError(&w, &Error{
+		Status: http.StatusNotFound, Code: CodeNotFound, Detail: "other nodes cannot request " + r.Method + " " + r.URL.Path,
+	})
 	return w
 }
 
@@ -160,7 +164,10 @@ func (a *endpointServer) route(c *call) error {
 	case node == AllNodes && !slices.Contains(c.endpoint.query, anyNode):
 		return badRequest("%s %s needs the name of one node", c.r.Method, c.r.URL.Path)
 	case node != AllNodes && !slices.Contains(others, node):
-		return &Error{Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("there is no node %q", node), Hint: "`lbctl node list` lists the nodes"}
+		return &Error{
+			Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("there is no node %q", node),
+			Hint: "`lbctl node list` lists the nodes",
+		}
 	}
 	query.Del(anyNode.name)
 	body, err := io.ReadAll(http.MaxBytesReader(nil, c.r.Body, maxRequest))
@@ -180,7 +187,10 @@ func (a *endpointServer) route(c *call) error {
 	}
 	res, err := a.ask(c.r.Context(), node, r)
 	if err != nil {
-		e := &Error{Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(), Hint: "`lbctl node list` shows its state; run lbctl there"}
+		e := &Error{
+			Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(),
+			Hint: "`lbctl node list` shows its state; run lbctl there",
+		}
 		if c.endpoint.access == modifies { // a stalled node reads the request when it continues
 			e.Detail += "; it may still execute the request"
 		}

@@ -29,7 +29,8 @@ type member struct {
 }
 
 func (m member) Status(context.Context) (Status, error) {
-	return Status{Node: m.name, Connections: m.n, Problems: append([]api.Problem{}, m.problems...), Routes: []Route{}, Pools: []Pool{}, Services: []Service{}, Workers: []api.Worker{{Name: "1.0"}},
+	return Status{Node: m.name, Connections: m.n, Problems: append([]api.Problem{}, m.problems...),
+		Routes: []Route{}, Pools: []Pool{}, Services: []Service{}, Workers: []api.Worker{{Name: "1.0"}},
 		Listeners: []Listener{{Name: "web", Requests: float64(10 * m.n)}},
 		Nodes:     []Node{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "d", State: "dead"}}}, nil
 }
@@ -68,7 +69,8 @@ func startMembers(t *testing.T) (m *members, full, readOnly *Client) {
 	o := Options{Log: slog.New(slog.DiscardHandler), Cluster: m}
 	for i, name := range []string{"a", "b", "c"} {
 		m.fakes[name] = newFake()
-		node := member{m.fakes[name], name, i + 1, []api.Problem{{Subject: "backend x", Kind: "errors", Text: fmt.Sprint(i, " %")}, {Subject: "disk of " + name}}}
+		node := member{m.fakes[name], name, i +
+			1, []api.Problem{{Subject: "backend x", Kind: "errors", Text: fmt.Sprint(i, " %")}, {Subject: "disk of " + name}}}
 		m.handlers[name] = Relay(t.Context(), node, o)
 		if name == "a" {
 			full, readOnly = dialHandler(t, Handler(node, o)), dialHandler(t, ReadOnlyHandler(node, o))
@@ -98,7 +100,8 @@ func TestASumHasAllNodes(t *testing.T) {
 	var missing []string
 	c = c.On(AllNodes, func(nodes []string) { missing = nodes })
 	s, err := c.Status(t.Context())
-	if err != nil || s.Connections != 6 || s.Listeners[0].Requests != 60 || *s.Nodes[2].Connections != 3 || len(s.Workers) != 3 || s.Workers[1].Node != "b" {
+	if err != nil || s.Connections != 6 || s.Listeners[0].Requests != 60 || *s.Nodes[2].Connections != 3 ||
+		len(s.Workers) != 3 || s.Workers[1].Node != "b" {
 		t.Fatalf("got %+v, %v", s, err)
 	}
 	if !slices.Equal(missing, []string{"d"}) || !slices.Equal(s.Unanswered, missing) {
@@ -132,7 +135,8 @@ func TestARequestReachesOneNode(t *testing.T) {
 	if err := c.On("b", nil).DrainNode(t.Context(), DrainRequest{Drain: true}, api.ChangeOptions{Match: "4@b"}); err != nil {
 		t.Fatal(err)
 	}
-	if b := m.fakes["b"]; len(b.asked()) != 1 || len(m.fakes["a"].asked()) != 0 || !strings.HasSuffix(b.ask.By, ") on a") || b.ask.Match != "4@b" {
+	if b := m.fakes["b"]; len(b.asked()) != 1 || len(m.fakes["a"].asked()) != 0 ||
+		!strings.HasSuffix(b.ask.By, ") on a") || b.ask.Match != "4@b" {
 		t.Errorf("b got %v with %+v", b.asked(), b.ask)
 	}
 	for node, code := range map[string]string{"e": CodeNotFound, "d": CodeUnknown, AllNodes: CodeRequest} {
@@ -163,7 +167,8 @@ func TestPointsAddUpByStep(t *testing.T) {
 	point := func(ms int64, rate float32) Point {
 		return Point{Time: ms, Requests: map[string]float32{"web": rate}, Latency: []float32{rate, 2}, HitRatio: new(rate / 4)}
 	}
-	got := sumPoints([]answer[[]Point]{{node: "a", value: []Point{point(5003, 1), point(10_002, 1)}}, {node: "b", value: []Point{point(5100, 3)}}, {node: "c", value: []Point{{Time: 5001}}}}, nil)
+	got := sumPoints([]answer[[]Point]{{node: "a", value: []Point{point(5003, 1), point(10_002, 1)}},
+		{node: "b", value: []Point{point(5100, 3)}}, {node: "c", value: []Point{{Time: 5001}}}}, nil)
 	if text, _ := json.Marshal(got); string(text) != `[{"time":5000,"requests":{"web":4},"latency":[3,2],"hit_ratio":0.5}]` {
 		t.Errorf("got %s", text)
 	}
@@ -177,8 +182,11 @@ func TestTheDashboardBeginsWithTheProblemsAndBackendsOfAllNodes(t *testing.T) {
 	defer s.Close()
 	defer s.CloseClientConnections()
 	b.Must("/url", map[string]any{"url": s.URL + "/"}, nil)
-	for id, text := range map[string]string{"facts": "sum of 3 of 4 nodes, without d", "problems": "on b, c: backend x", "backends": "up; down on c"} {
+	for id, text := range map[string]string{
+		"facts": "sum of 3 of 4 nodes, without d", "problems": "on b, c: backend x", "backends": "up; down on c",
+	} {
 		b.Until(id+" shows "+text, fmt.Sprintf("document.getElementById(%q).innerText.includes(%q)", id, text))
 	}
-	b.Until("problems and backends come first", "[...document.querySelectorAll('section')].slice(0, 2).map((s) => s.id).join() === 'problems,backends'")
+	b.Until("problems and backends come first",
+		"[...document.querySelectorAll('section')].slice(0, 2).map((s) => s.id).join() === 'problems,backends'")
 }

@@ -98,7 +98,9 @@ func (s *schemas) structure(t reflect.Type) object {
 // outputs lists the types that lbctl prints with -o json, by the name of their schema.
 var outputs = map[string]any{
 	"status": Status{}, "listeners": []Listener{}, "routes": []Route{}, "pools": []Pool{}, "services": []Service{},
-	"nodes": []Node{}, "backends": []Backend{}, "certificates": []api.Certificate{}, "failures": []stats.FailedRequest{}, "backend-explanation": BackendExplanation{}, "traffic": Traffic{}, "explanation": Explanation{}, "cache": Cache{}, "cache-purge": api.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []api.CacheObject{},
+	"nodes": []Node{}, "backends": []Backend{}, "certificates": []api.Certificate{}, "failures": []stats.FailedRequest{},
+	"backend-explanation": BackendExplanation{}, "traffic": Traffic{}, "explanation": Explanation{},
+	"cache": Cache{}, "cache-purge": api.CachePurged{}, "cache-explanation": CacheExplanation{}, "cache-objects": []api.CacheObject{},
 	"service": Service{}, "workers": []api.Worker{}, "crashes": []stats.Crash{}, "crash": stats.Crash{}, "key-rings": []KeyRing{},
 	"recovery": Recovery{}, "connections": stats.Connections{}, "clients": stats.Clients{}, "bans": []api.Ban{}, "ban": api.BanResult{},
 	"event": lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},

@@ -197,7 +197,10 @@ type call struct {
 // record writes an attempt to change something to the logs, with the credentials of the
 // client.
 func (a *endpointServer) record(c *call, err error) {
-	e := AuditEntry{Time: time.Now().UTC(), By: peer(c.r).name, Method: c.r.Method, Path: c.r.URL.RequestURI(), Subject: c.subject, Body: c.body, Generation: c.generation, DryRun: c.dry}
+	e := AuditEntry{
+		Time: time.Now().UTC(), By: peer(c.r).name, Method: c.r.Method, Path: c.r.URL.RequestURI(),
+		Subject: c.subject, Body: c.body, Generation: c.generation, DryRun: c.dry,
+	}
 	if err != nil && problemOf(err).Code != CodeLate { // a late change is already in effect on the workers that responded
 		e.Rejected = problemOf(err).Public()
 	}

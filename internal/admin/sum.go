@@ -108,7 +108,8 @@ func sumCrashes(all []answer[[]stats.Crash], _ []string) []stats.Crash {
 }
 
 func sumFailures(all []answer[[]stats.FailedRequest], _ []string) []stats.FailedRequest {
-	return stats.LastFailures(byTime(all, func(r *stats.FailedRequest) (*string, *time.Time) { return &r.Node, &r.Time }), stats.MaxFailedRequests)
+	return stats.LastFailures(byTime(all, func(r *stats.FailedRequest) (*string, *time.Time) { return &r.Node, &r.Time }),
+		stats.MaxFailedRequests)
 }
 
 // addByKey adds the elements of more to those with the same key, and appends the others.
@@ -171,8 +172,9 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 	for _, n := range sum.Nodes {
 		// An unreachable node is already reported as a problem.
 		if !api.PeerState(n.State).Unreachable() && slices.Contains(unanswered, n.Name) {
-			sum.Problems = append(sum.Problems, api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
-				Do: "run `lbctl status` there, and permit TCP between the nodes at the port of cluster.bind"})
+			sum.Problems = append(sum.Problems,
+				api.Problem{Subject: "node " + n.Name, Text: "did not respond, so its problems and counters are missing",
+					Do: "run `lbctl status` there, and permit TCP between the nodes at the port of cluster.bind"})
 		}
 	}
 	return sum
@@ -223,7 +225,9 @@ func addPools(sum, more []Pool) []Pool {
 func addServices(sum, more []Service) []Service {
 	return addByKey(sum, more, func(s Service) string { return s.Name }, func(s *Service, o Service) {
 		s.Packets, s.Bytes, s.Connections, s.Flows = s.Packets+o.Packets, s.Bytes+o.Bytes, s.Connections+o.Connections, s.Flows+o.Flows
-		s.Members = addByKey(s.Members, o.Members, func(m ServiceBackend) string { return m.Address }, func(m *ServiceBackend, o ServiceBackend) {
+		s.Members = addByKey(s.Members, o.Members, func(m ServiceBackend) string { return m.Address }, func(
+			m *ServiceBackend, o ServiceBackend,
+		) {
 			m.Packets, m.Bytes, m.Connections, m.Flows = m.Packets+o.Packets, m.Bytes+o.Bytes, m.Connections+o.Connections, m.Flows+o.Flows
 		})
 	})
@@ -239,7 +243,8 @@ func sumBackends(all []answer[[]Backend], _ []string) []Backend {
 
 // add adds the counters of another node, and notes its state if that differs.
 func (b *Backend) add(o Backend, node string) {
-	b.Active, b.Connections, b.Requests, b.Failures = b.Active+o.Active, b.Connections+o.Connections, b.Requests+o.Requests, b.Failures+o.Failures
+	b.Active, b.Connections, b.Requests, b.Failures = b.Active+o.Active, b.Connections+o.Connections, b.Requests+
+		o.Requests, b.Failures+o.Failures
 	b.Reasons = addCounts(b.Reasons, o.Reasons)
 	switch {
 	case b.State == "drained" && o.State == "draining":
@@ -268,7 +273,11 @@ func sumTraffic(all []answer[Traffic], unanswered []string) Traffic {
 	sum := fold(all, func(sum, t Traffic) Traffic {
 		sum.Listeners, sum.Backends = addCounters(sum.Listeners, t.Listeners), addCounters(sum.Backends, t.Backends)
 		sum.Routes, sum.Hosts = addCounters(sum.Routes, t.Routes), addCounters(sum.Hosts, t.Hosts)
-		sum.Packets = addByKey(sum.Packets, t.Packets, func(p PacketCounter) string { return p.Reason }, func(p *PacketCounter, o PacketCounter) { p.Count += o.Count })
+		sum.Packets = addByKey(sum.Packets, t.Packets, func(p PacketCounter) string { return p.Reason }, func(
+			p *PacketCounter, o PacketCounter,
+		) {
+			p.Count += o.Count
+		})
 		return sum
 	})
 	if len(all)+len(unanswered) > 1 {
@@ -279,8 +288,10 @@ func sumTraffic(all []answer[Traffic], unanswered []string) Traffic {
 
 func addCounters(sum, more []TrafficCounters) []TrafficCounters {
 	return addByKey(sum, more, func(c TrafficCounters) string { return c.Name }, func(c *TrafficCounters, o TrafficCounters) {
-		c.Connections, c.Active, c.Requests, c.Errors = c.Connections+o.Connections, c.Active+o.Active, c.Requests+o.Requests, c.Errors+o.Errors
-		c.BytesIn, c.BytesOut, c.Cacheable, c.Cached = c.BytesIn+o.BytesIn, c.BytesOut+o.BytesOut, c.Cacheable+o.Cacheable, c.Cached+o.Cached
+		c.Connections, c.Active, c.Requests, c.Errors = c.Connections+o.Connections, c.Active+o.Active, c.Requests+
+			o.Requests, c.Errors+o.Errors
+		c.BytesIn, c.BytesOut, c.Cacheable, c.Cached = c.BytesIn+o.BytesIn, c.BytesOut+o.BytesOut, c.Cacheable+
+			o.Cacheable, c.Cached+o.Cached
 		c.Latency, c.Classes = c.Latency.Add(o.Latency), addCounts(c.Classes, o.Classes)
 	})
 }
@@ -303,11 +314,14 @@ func (l *Latency) Add(o *Latency) *Latency {
 func addCache(sum, c Cache) Cache {
 	sum.Memory, sum.Used, sum.Objects = sum.Memory+c.Memory, sum.Used+c.Used, sum.Objects+c.Objects
 	sum.EvictedObjects, sum.EvictedBytes = sum.EvictedObjects+c.EvictedObjects, sum.EvictedBytes+c.EvictedBytes
-	sum.Traffic = addByKey(sum.Traffic, c.Traffic, func(t CacheTraffic) [2]string { return [2]string{t.Listener, t.Pool} }, func(t *CacheTraffic, o CacheTraffic) {
+	sum.Traffic = addByKey(sum.Traffic, c.Traffic, func(t CacheTraffic) [2]string { return [2]string{t.Listener, t.Pool} }, func(
+		t *CacheTraffic, o CacheTraffic,
+	) {
 		t.Requests, t.Bytes = addCounts(t.Requests, o.Requests), addCounts(t.Bytes, o.Bytes)
 		t.SetRatios()
 	})
-	sum.Reasons = addByKey(sum.Reasons, c.Reasons, func(r CacheReason) string { return r.Reason }, func(r *CacheReason, o CacheReason) { r.Requests += o.Requests })
+	sum.Reasons = addByKey(sum.Reasons, c.Reasons, func(r CacheReason) string { return r.Reason },
+		func(r *CacheReason, o CacheReason) { r.Requests += o.Requests })
 	slices.SortStableFunc(sum.Reasons, func(a, b CacheReason) int { return cmp.Compare(b.Requests, a.Requests) })
 	return sum
 }

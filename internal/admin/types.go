@@ -13,16 +13,17 @@ import (
 // Status is the state of a node: its listeners, routes, pools, services, workers and
 // problems, and the cluster as this node sees it.
 type Status struct {
-	Node             string              `json:"node"`
-	Version          string              `json:"version"`
-	Started          time.Time           `json:"started"`
-	State            string              `json:"state"`               // starting | serving | not ready | witness | draining | empty
-	Withdrawn        bool                `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
-	Generation       string              `json:"generation"`
-	SharedGeneration string              `json:"shared_generation,omitempty"` // revision of the shared configuration, if that owns the objects
-	Since            time.Time           `json:"since,omitzero"`              // start of the generation
-	Trial            *api.Trial          `json:"trial,omitempty"`             // nil unless a confirmation is pending
-	Owner            string              `json:"owner"`                       // owner of the objects: file | shared
+	Node       string    `json:"node"`
+	Version    string    `json:"version"`
+	Started    time.Time `json:"started"`
+	State      string    `json:"state"`               // starting | serving | not ready | witness | draining | empty
+	Withdrawn  bool      `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
+	Generation string    `json:"generation"`
+	// revision of the shared configuration, if that owns the objects
+	SharedGeneration string              `json:"shared_generation,omitempty"`
+	Since            time.Time           `json:"since,omitzero"`  // start of the generation
+	Trial            *api.Trial          `json:"trial,omitempty"` // nil unless a confirmation is pending
+	Owner            string              `json:"owner"`           // owner of the objects: file | shared
 	File             string              `json:"file"`
 	Fastpath         Fastpath            `json:"fastpath"`
 	Connections      int                 `json:"connections"`
@@ -156,11 +157,12 @@ type Source struct {
 
 // Backend is a server of a pool, as this node sees it.
 type Backend struct {
-	ID          string        `json:"id"` // pool/address
-	Pool        string        `json:"pool"`
-	Address     string        `json:"address"`
-	Primary     bool          `json:"primary,omitempty"` // no other backend of the pool may serve while this one passes its check
-	State       string        `json:"state"`             // up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled
+	ID      string `json:"id"` // pool/address
+	Pool    string `json:"pool"`
+	Address string `json:"address"`
+	Primary bool   `json:"primary,omitempty"` // no other backend of the pool may serve while this one passes its check
+	// up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled
+	State       string        `json:"state"`
 	Health      string        `json:"health"`
 	Weight      int           `json:"weight"`     // current weight
 	Configured  int           `json:"configured"` // weight in the configuration

@@ -39,7 +39,8 @@ func TestTheStatusJudgesTheSumOfTheNodes(t *testing.T) {
 		t.Errorf("one node has %+v, %v", s.Problems, err)
 	}
 	s, err := c.On(AllNodes, nil).Status(t.Context())
-	if err != nil || len(s.Problems) != 1 || !strings.Contains(s.Problems[0].Text, "3 of 3") || !slices.Equal(s.Problems[0].Nodes, []string{"a", "b", "c"}) {
+	if err != nil || len(s.Problems) != 1 || !strings.Contains(s.Problems[0].Text, "3 of 3") ||
+		!slices.Equal(s.Problems[0].Nodes, []string{"a", "b", "c"}) {
 		t.Errorf("the cluster has %+v, %v", s.Problems, err)
 	}
 	if reports := TrafficOfPeers(t.Context(), o); len(reports) != 2 || reports[1].Node != "c" {

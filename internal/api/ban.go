@@ -78,7 +78,8 @@ func (c BanCommand) Parse() (network netip.Prefix, lasts time.Duration, err erro
 	case err != nil:
 		return network, 0, fmt.Errorf("%q is not a duration such as 90s, 15m or 24h", c.For)
 	case lasts < time.Second || lasts > MaxBanTime:
-		return network, 0, fmt.Errorf("a ban lasts from 1s to %.0fh, not %s; use protect.block for a permanent ban", MaxBanTime.Hours(), c.For)
+		return network, 0, fmt.Errorf("a ban lasts from 1s to %.0fh, not %s; use protect.block for a permanent ban",
+			MaxBanTime.Hours(), c.For)
 	case len(c.Reason) > MaxBanReason || !utf8.ValidString(c.Reason) || strings.ContainsFunc(c.Reason, unicode.IsControl):
 		return network, 0, fmt.Errorf("the reason must be one line of at most %d bytes", MaxBanReason)
 	}

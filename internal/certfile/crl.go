@@ -49,7 +49,8 @@ func (s CRLs) add(der []byte, issuers []*x509.Certificate) error {
 	//lint:ignore SA1019 version 1
 	at := slices.IndexFunc(issuers, func(ca *x509.Certificate) bool { return ca.CheckCRLSignature(list) == nil })
 	if at < 0 {
-		return fmt.Errorf("has a revocation list from %q that no CA in client_ca has signed; add that CA to client_ca", list.TBSCertList.Issuer)
+		return fmt.Errorf("has a revocation list from %q that no CA in client_ca has signed; add that CA to client_ca",
+			list.TBSCertList.Issuer)
 	}
 	for _, entry := range list.TBSCertList.RevokedCertificates {
 		s[certificateID{string(issuers[at].RawSubject), entry.SerialNumber.Text(16)}] = true

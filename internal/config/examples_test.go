@@ -49,7 +49,8 @@ func TestExamplesFitTheSchema(t *testing.T) {
 			t.Errorf("%s: %v", file, errs)
 		}
 	}
-	for _, bad := range []string{"LB1006-unknown-key", "LB1007-wrong-type", "LB1008-missing", "LB1010-choice", "LB1012-duration", "LB1013-size", "LB1014-share"} {
+	for _, bad := range []string{"LB1006-unknown-key", "LB1007-wrong-type", "LB1008-missing", "LB1010-choice",
+		"LB1012-duration", "LB1013-size", "LB1014-share"} {
 		if errs := check.document(t, string(readFile(t, "testdata/bad/"+bad+".yaml"))); len(errs) == 0 {
 			t.Errorf("the schema accepts %s", bad)
 		}

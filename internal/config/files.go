@@ -220,7 +220,8 @@ func checkPair(contents [][]byte) (at int, code, message string) {
 	}
 	text := strings.TrimPrefix(strings.TrimPrefix(err.Error(), "tls: "), "x509: ")
 	switch mismatch := strings.Contains(text, "does not match"); {
-	case bytes.Contains(contents[1], []byte("BEGIN ENCRYPTED PRIVATE KEY")) || bytes.Contains(contents[1], []byte("Proc-Type: 4,ENCRYPTED")):
+	case bytes.Contains(contents[1], []byte("BEGIN ENCRYPTED PRIVATE KEY")) ||
+		bytes.Contains(contents[1], []byte("Proc-Type: 4,ENCRYPTED")):
 		return 1, CodeFileContent, "holds an encrypted key, and lbd takes no passphrase: decrypt it with openssl pkey -in FILE -out NEW"
 	case mismatch && fitsLaterCertificate(contents[0], contents[1]):
 		return 0, CodeFileContent, "has its chain in the wrong order: put the certificate that matches the key first, then its issuers"
@@ -310,7 +311,8 @@ func wholePEM(text []byte) error {
 	if bytes.Contains(rest, []byte("-----BEGIN ")) {
 		return errors.New("its last PEM block is incomplete")
 	}
-	if begun := bytes.Count(text, []byte("\n-----BEGIN ")); begun > blocks || begun == blocks && bytes.HasPrefix(text, []byte("-----BEGIN ")) {
+	if begun := bytes.Count(text, []byte("\n-----BEGIN ")); begun > blocks ||
+		begun == blocks && bytes.HasPrefix(text, []byte("-----BEGIN ")) {
 		return errors.New("a PEM block in it is incomplete")
 	}
 	return nil

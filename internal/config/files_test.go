@@ -240,7 +240,8 @@ func TestTheKeyFileIsCheckedWithItsPlace(t *testing.T) {
 		{"there is no key_file", "listeners: {}\n", disk{}, ""},
 		{"a valid key", document, disk{"/etc/lbd/cluster.key": []byte("valid")}, ""},
 		{"a missing file", document, disk{}, "4:13 LB1501 cannot read /etc/lbd/cluster.key: no such file or directory"},
-		{"an invalid key", document, disk{"/etc/lbd/cluster.key": []byte("x")}, "4:13 LB1502 /etc/lbd/cluster.key holds no valid keys: line 1: not a key"},
+		{"an invalid key", document, disk{"/etc/lbd/cluster.key": []byte("x")},
+			"4:13 LB1502 /etc/lbd/cluster.key holds no valid keys: line 1: not a key"},
 	} {
 		c, err := Parse([]byte(test.document), Options{File: "lbd.yaml", Host: testHost})
 		if err != nil {
@@ -279,7 +280,8 @@ func TestErrorsAboutPEMFilesNameTheCause(t *testing.T) {
 		{issuer + cert, key, "wrong order"},
 		{issuer + issuer, key, "is not the key"},
 	} {
-		if _, _, got := checkPair([][]byte{[]byte(test.cert), []byte(test.key)}); !strings.Contains(got, test.want) || test.want == "" && got != "" {
+		if _, _, got := checkPair([][]byte{[]byte(test.cert), []byte(test.key)}); !strings.Contains(got, test.want) ||
+			test.want == "" && got != "" {
 			t.Errorf("got %q, want %q", got, test.want)
 		}
 	}

@@ -99,7 +99,9 @@ func readBad(t *testing.T, file string) error {
 	}
 	c, err := Parse(text, o)
 	if err == nil {
-		_, err = c.ReadFiles(FileOptions{Filters: testFilters, Read: func(name string) ([]byte, error) { return os.ReadFile("testdata/bad/files/" + name) }})
+		_, err = c.ReadFiles(FileOptions{
+			Filters: testFilters, Read: func(name string) ([]byte, error) { return os.ReadFile("testdata/bad/files/" + name) },
+		})
 	}
 	return err
 }

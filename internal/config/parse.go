@@ -128,7 +128,9 @@ type parse struct {
 }
 
 func newParse(o Options) *parse {
-	p := &parse{options: o, config: &Config{}, shape: shapeOf(reflect.TypeFor[Config]()), places: map[any]Node{}, failed: map[ast.Node]bool{}}
+	p := &parse{
+		options: o, config: &Config{}, shape: shapeOf(reflect.TypeFor[Config]()), places: map[any]Node{}, failed: map[ast.Node]bool{},
+	}
 	p.pieces = map[any]*placedPiece{}
 	p.open = func(file string, text []byte) (*document, *Error) { return outline(file, text, p.isKnown) }
 	p.shape.setDefaults(reflect.ValueOf(p.config).Elem())
@@ -170,9 +172,11 @@ func (p *parse) read(into *Config, from part, choose func(key string) section) (
 		case choose(e.key) == readIt:
 			d.at(e.key, e.node.Value, reflect.ValueOf(into).Elem().FieldByIndex(f.index), f)
 		case choose(e.key) == refuseIt:
-			d.errorf(e.node.Key, CodeSection, "set it in the node's own file", "%s is a node setting, so it cannot be in the shared configuration", e.key)
+			d.errorf(e.node.Key, CodeSection, "set it in the node's own file",
+				"%s is a node setting, so it cannot be in the shared configuration", e.key)
 		case choose(e.key) == mainOnly:
-			d.errorf(e.node.Key, CodeInclude, "move it to the main file", "an included file may have listeners, routes, pools and services, but not %s", e.key)
+			d.errorf(e.node.Key, CodeInclude, "move it to the main file",
+				"an included file may have listeners, routes, pools and services, but not %s", e.key)
 		}
 	}
 	return routes

@@ -17,7 +17,8 @@ var (
 		"\n  tls: {}\n  backends: []", "\n  backends: []\n  check:\n    tcp: true\n    send: |+\n      certificates:\n",
 		" { balance: maglev, hash: { header: x_y }, backends: [] }", " { discover: { docker: { label: a } } }", " {\n  backends: []\n }",
 	}
-	oddPools          = []string{"", " { backend: [] }", " { backends: [", " \"a", " b\"", " &name { backends: [] }", " *name", "\n\tbackends: []", " |\nx"}
+	oddPools = []string{"", " { backend: [] }", " { backends: [", " \"a", " b\"", " &name { backends: [] }",
+		" *name", "\n\tbackends: []", " |\nx"}
 	validCertificates = []string{"{ cert: a, key: b }", "cert: c\n  key: d # note", "\n  acme: [A.example]", "{ acme: [\"*.b.example\"] }"}
 	oddCertificates   = []string{"", "cert: a", "{ cert: \"a", "b\", key: c }", "cert: a\nkey: b"}
 )
@@ -34,7 +35,8 @@ func describePieces(c *Config, err error) string {
 // drawEntries changes a list of entries, and returns its text, which may have an odd entry.
 func drawEntries(t *rapid.T, entries *[]string, indent string, head func() string, valid, odd []string) string {
 	insert := func(list, forms []string) []string {
-		return slices.Insert(slices.Clone(list), rapid.IntRange(0, len(list)).Draw(t, "at"), head()+rapid.SampledFrom(forms).Draw(t, "form"))
+		return slices.Insert(slices.Clone(list), rapid.IntRange(0, len(list)).Draw(t, "at"), head()+
+			rapid.SampledFrom(forms).Draw(t, "form"))
 	}
 	for range rapid.IntRange(1, 3).Draw(t, "added") {
 		*entries = insert(*entries, valid)
@@ -64,7 +66,8 @@ func TestSharedPiecesEqualThoseOfTheWholeDocument(t *testing.T) {
 				"pools:" + drawEntries(t, &pools, "  ", name, validPools, oddPools),
 				"listeners:\n  web:\n    tls:\n      certificates:" + drawEntries(t, &certificates, "      ", func() string { return "- " },
 					validCertificates, oddCertificates) + "\n    protocol: https\n    bind: \":1\"",
-				"routes:\n- respond: { status: 200 }", usually("proxy_headers: { underscores: true }"), usually("acme: { dns: { exec: x } }"),
+				"routes:\n- respond: { status: 200 }", usually("proxy_headers: { underscores: true }"),
+				usually("acme: { dns: { exec: x } }"),
 				usually("fastpath: { interfaces: [eth0] }\nservices: { s: { bind: \"192.0.2.1:53\", protocol: udp, pool: p1 } }"),
 			}).Draw(t, "order"), "\n") + "\n")
 			model := newParse(Options{Host: &Host{Name: "n"}})
@@ -95,7 +98,8 @@ func TestAnEditOfAPoolReadsNoOtherPoolOrCertificate(t *testing.T) {
 		fmt.Fprintf(&pools, "  p%d:\n    backends: [\"10.0.0.1:80\"]\n", i)
 		fmt.Fprintf(&certificates, "      - { cert: %[1]d.pem, key: %[1]d.key }\n", i)
 	}
-	text := []byte("pools:\n" + pools.String() + "listeners:\n  web:\n    bind: \":1\"\n    protocol: https\n    tls:\n      certificates:\n" + certificates.String())
+	text := []byte("pools:\n" + pools.String() +
+		"listeners:\n  web:\n    bind: \":1\"\n    protocol: https\n    tls:\n      certificates:\n" + certificates.String())
 	var previous *Config
 	var err error
 	whole := allocations(func() { previous, err = Parse(text, Options{}) })

@@ -14,13 +14,16 @@ import (
 var (
 	validRoutes = []string{
 		"pool: a", "{ pool: b }", "match: { host: \"*.X.example\" }\n  pool: a # *note", "split: { a: 1, b: 2 }", "\n  pool: b",
-		"match: { listener: web }\n  pool: a", "match:\n    listener:\n    - other\n  pool: a\n\n# comment", "match: { header: { x_y: z } }\n  pool: a",
-		"respond:\n    body: |\n      - text\n      # routes:\n", "respond: { body: \"a\n    - b\" }", "filters: [ copy: { pool: b } ]\n  pool: a",
+		"match: { listener: web }\n  pool: a", "match:\n    listener:\n    - other\n  pool: a\n\n# comment",
+		"match: { header: { x_y: z } }\n  pool: a",
+		"respond:\n    body: |\n      - text\n      # routes:\n", "respond: { body: \"a\n    - b\" }",
+		"filters: [ copy: { pool: b } ]\n  pool: a",
 		"filters: [ global ]\n  pool: a", "filters: [ users: { file: f } ]\n  pool: a", "split: { a: 9, b: 1 }\n  promote: {}",
 		"match: { path: ~/x }\n  retry: { methods: [POST] }\n  timeout: { total: 1s }\n  pool: a", "{\n  pool: a\n}",
 	}
 	oddRoutes = []string{
-		"pool:", "", "pool: c", "pol: a", "pool: [", "pool: \"a", "pool: *name", "pool: &name a", "pool: a\n x", "respond: { body: \"a\n- b\" }",
+		"pool:", "", "pool: c", "pol: a", "pool: [", "pool: \"a", "pool: *name", "pool: &name a",
+		"pool: a\n x", "respond: { body: \"a\n- b\" }",
 		"pool: a\n\tmatch: {}", "pool: a\n---", "match: { method: get }\n  pool: a",
 	}
 	routeFilters = map[string]func(Node) error{
@@ -38,8 +41,10 @@ var (
 	}
 	// Forms of the other sections. Routes are valid with the first of each.
 	otherSections = [][]string{
-		{"pools: { a: { backends: [] }, b: { backends: [] } }", "pools:\n  a: { backends: [] }", "pools: { a: { backends: [] }, b: { backends: [\"10.0.0.1:1\"] } }"},
-		{"listeners: { web: { bind: \":1\" }, other: { bind: \":2\" } }", "listeners: { web: { bind: [\":1\", \":3\"] }, other: { bind: \":2\" } }",
+		{"pools: { a: { backends: [] }, b: { backends: [] } }", "pools:\n  a: { backends: [] }",
+			"pools: { a: { backends: [] }, b: { backends: [\"10.0.0.1:1\"] } }"},
+		{"listeners: { web: { bind: \":1\" }, other: { bind: \":2\" } }",
+			"listeners: { web: { bind: [\":1\", \":3\"] }, other: { bind: \":2\" } }",
 			"listeners: { web: { bind: \":1\", protocol: tcp, pool: &name a } }"},
 		{"proxy_headers: { underscores: true }", ""},
 		{"cluster: { bind: \"127.0.0.1:9\" }", "# no cluster"},
@@ -97,7 +102,8 @@ func TestRoutesInPiecesEqualThoseOfTheWholeDocument(t *testing.T) {
 			routes = slices.Insert(routes, rapid.IntRange(0, len(routes)).Draw(t, "at"), added...)
 			written := routes
 			if rapid.IntRange(0, 4).Draw(t, "odd") == 4 {
-				written = slices.Insert(slices.Clone(routes), rapid.IntRange(0, len(routes)).Draw(t, "at"), rapid.SampledFrom(oddRoutes).Draw(t, "route"))
+				written = slices.Insert(slices.Clone(routes), rapid.IntRange(0, len(routes)).Draw(t, "at"),
+					rapid.SampledFrom(oddRoutes).Draw(t, "route"))
 			}
 			text := drawDocument(t, written)
 			var wantNotes, notes Errors
@@ -174,7 +180,8 @@ func TestVariablesAndErrorsInLateRoutesHaveTheirLines(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err = Parse(expanded, Options{File: "f"}); err == nil || !strings.Contains(err.Error(), "f:304:11: LB1103 route uses pool \"other\"") {
+	if _, err = Parse(expanded, Options{File: "f"}); err == nil ||
+		!strings.Contains(err.Error(), "f:304:11: LB1103 route uses pool \"other\"") {
 		t.Errorf("got %v", err)
 	}
 }

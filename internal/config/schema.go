@@ -150,7 +150,10 @@ func scalarSchema(t reflect.Type, f field) object {
 	case reflect.TypeFor[Factor]():
 		return object{"type": "string", "pattern": `^[0-9]+(\.[0-9]+)?x$`}
 	case reflect.TypeFor[Statuses]():
-		return object{"type": []string{"string", "integer"}, "pattern": `^[1-5][0-9][0-9](-[1-5][0-9][0-9])?(, *[1-5][0-9][0-9](-[1-5][0-9][0-9])?)*$`}
+		return object{
+			"type":    []string{"string", "integer"},
+			"pattern": `^[1-5][0-9][0-9](-[1-5][0-9][0-9])?(, *[1-5][0-9][0-9](-[1-5][0-9][0-9])?)*$`,
+		}
 	}
 	switch t.Kind() {
 	case reflect.Bool:

@@ -194,7 +194,8 @@ func (v *validator) acme() {
 		v.errorf(&a.Email, CodeACME, "write NAME@DOMAIN", "%q is not an email address", a.Email)
 	}
 	if u, err := url.Parse(a.URL()); err != nil || u.Scheme != "https" || u.Host == "" {
-		v.errorf(&a.Directory, CodeACME, "write letsencrypt, staging or https://HOST/PATH", "%q is not the address of an ACME directory", a.Directory)
+		v.errorf(&a.Directory, CodeACME, "write letsencrypt, staging or https://HOST/PATH",
+			"%q is not the address of an ACME directory", a.Directory)
 	}
 	if a.DNS != nil {
 		v.acmeRecords(a.DNS)
@@ -214,7 +215,8 @@ func (v *validator) acmeOnDemand(d *ACMEOnDemand) {
 	for i, name := range d.Domains {
 		name = strings.ToLower(strings.TrimSuffix(name, "."))
 		if !IsDomain(strings.TrimPrefix(name, "*.")) {
-			v.errorf(&d.Domains[i], CodeACME, "use letters, digits and hyphens; write international names in their xn-- form", "%q is not a domain name", name)
+			v.errorf(&d.Domains[i], CodeACME,
+				"use letters, digits and hyphens; write international names in their xn-- form", "%q is not a domain name", name)
 		}
 		d.Domains[i] = name
 	}
@@ -225,7 +227,8 @@ func (v *validator) acmeRecords(r *ACMERecords) {
 		v.errorf(&v.config.ACME.DNS, CodeACME, "add rfc2136 or exec", "acme.dns has no way to create records")
 	}
 	if strings.Contains(r.Exec, "/") || r.Exec == "." || r.Exec == ".." { // restricted, because other nodes of the cluster can set it
-		v.errorf(&r.Exec, CodeACME, "write only the file name", "exec: %q is not a program in the directory of the configuration file", r.Exec)
+		v.errorf(&r.Exec, CodeACME, "write only the file name",
+			"exec: %q is not a program in the directory of the configuration file", r.Exec)
 	}
 	if u := r.RFC2136; u != nil {
 		v.hostPort(&u.Server)
@@ -243,7 +246,8 @@ func (v *validator) certificate(f *CertificateFiles) {
 	switch {
 	case !v.has(f) || v.failed[v.places[f].node]:
 	case v.has(&f.Directory) && (files || v.has(&f.ACME) || f.Directory == ""):
-		v.errorf(&f.Directory, CodeOtherSetting, "write { directory: PATH } as an entry of its own", "directory needs a path, and no cert, key or acme")
+		v.errorf(&f.Directory, CodeOtherSetting, "write { directory: PATH } as an entry of its own",
+			"directory needs a path, and no cert, key or acme")
 	case v.has(&f.Directory):
 		f.Directory = certfile.Name(f.Directory)
 	case certfile.IsName(f.Cert) || certfile.IsName(f.Key):
@@ -275,7 +279,8 @@ func (v *validator) acmeNames(f *CertificateFiles) {
 		case wildcard && v.config.ACME.DNS == nil:
 			v.errorf(&f.ACME[i], CodeACME, "set acme.dns, or list each name", "%q: CAs verify wildcards only through DNS records", name)
 		case err != nil && !IsDomain(domain):
-			v.errorf(&f.ACME[i], CodeACME, "use letters, digits and hyphens; write international names in their xn-- form", "%q is not a domain name", name)
+			v.errorf(&f.ACME[i], CodeACME, "use letters, digits and hyphens; write international names in their xn-- form",
+				"%q is not a domain name", name)
 		case slices.Contains(f.ACME[:i], name):
 			v.errorf(&f.ACME[i], CodeACME, "", "the certificate lists %q twice", name)
 		}

@@ -95,7 +95,8 @@ func (v *validator) bgp(b *BGPSettings) {
 		case seen[p.Name()]:
 			v.errorf(&p.Address, CodeAddress, "remove one of them", "the router %s is listed twice", p.Address)
 		case p.Source.IsValid() && p.Source.Is4() != p.Address.Is4():
-			v.errorf(&p.Source, CodeAddress, "use an address of the same family", "%s cannot be the source of a session with %s", p.Source, p.Address)
+			v.errorf(&p.Source, CodeAddress, "use an address of the same family",
+				"%s cannot be the source of a session with %s", p.Source, p.Address)
 		}
 		seen[p.Name()] = true
 		for j, text := range p.VIPs {
@@ -117,7 +118,8 @@ func (v *validator) unnumbered(p *BGPPeer, twice bool) {
 	v.interfaceName(&p.Interface)
 	switch {
 	case v.has(&p.Address):
-		v.errorf(&p.Address, CodeAddress, "remove one; a link-local address is written fe80::1%eth0", "a router takes either an address or an interface, not both")
+		v.errorf(&p.Address, CodeAddress, "remove one; a link-local address is written fe80::1%eth0",
+			"a router takes either an address or an interface, not both")
 	case twice:
 		v.errorf(&p.Interface, CodeAddress, "remove one of them", "the router at %s is listed twice", p.Interface)
 	case v.has(&p.Source):
@@ -139,6 +141,7 @@ func (v *validator) community(text *string) {
 		valid = valid && err == nil
 	}
 	if !valid {
-		v.errorf(text, CodeText, "write two numbers up to 65535, such as 65000:100, or three up to 4294967295", "%q is not a community", *text)
+		v.errorf(text, CodeText, "write two numbers up to 65535, such as 65000:100, or three up to 4294967295",
+			"%q is not a community", *text)
 	}
 }

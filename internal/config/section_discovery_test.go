@@ -17,7 +17,8 @@ func TestTheNameAskedForVerifiesWhatItFinds(t *testing.T) {
 }
 
 func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
-	got, _, err := ParseBackends("f.yaml", []byte("# two\n- \"10.0.0.1:80\"\n- { address: \"[::ffff:10.0.0.2]:80\", weight: 3, backup: true }\n"))
+	got, _, err := ParseBackends("f.yaml",
+		[]byte("# two\n- \"10.0.0.1:80\"\n- { address: \"[::ffff:10.0.0.2]:80\", weight: 3, backup: true }\n"))
 	want := []Backend{{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 3, Backup: true}}
 	if err != nil || cmp.Diff(want, got) != "" {
 		t.Errorf("got %v, %v; want %v", got, err, want)
@@ -30,8 +31,10 @@ func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
 	}
 	for _, c := range []struct{ name, text, want string }{
 		{"an empty file", "# nothing\n", "f.yaml: LB1009 the file lists nothing\n     | write [] for no backends"},
-		{"a mapping", "a: b\n", "f.yaml:1:1: LB1007 the file is a mapping; it must be a list\n   1 | a: b\n     | ^ begin each element with - "},
-		{"a name", "- app:80\n", "f.yaml:1:3: LB1015 backend \"app:80\" has a host name, which a source cannot list\n   1 | - app:80\n     |   ^^^^^^ write its address, or list the name under backends of the pool"},
+		{"a mapping", "a: b\n",
+			"f.yaml:1:1: LB1007 the file is a mapping; it must be a list\n   1 | a: b\n     | ^ begin each element with - "},
+		{"a name", "- app:80\n",
+			"f.yaml:1:3: LB1015 backend \"app:80\" has a host name, which a source cannot list\n   1 | - app:80\n     |   ^^^^^^ write its address, or list the name under backends of the pool"},
 	} {
 		if _, _, err := ParseBackends("f.yaml", []byte(c.text)); err == nil || err.Error() != c.want {
 			t.Errorf("%s:\n%v\nwant\n%s", c.name, err, c.want)
@@ -42,7 +45,8 @@ func TestAFileOfBackendsReadsAsAPoolDoes(t *testing.T) {
 func TestUnusableEntriesOfAListAreSkipped(t *testing.T) {
 	for entry, code := range map[string]string{
 		`"app.internal:80"`: CodeAddress, `"10.0.0.3:0"`: CodeAddress, `"10.0.0.1:80"`: CodeBackendTwice, `null`: CodeEmpty,
-		`{ weight: 2 }`: CodeMissing, `{ address: "10.0.0.2:80", weight: -1 }`: CodeRange, `{ address: "10.0.0.3:80", a: 1 }`: CodeUnknownKey,
+		`{ weight: 2 }`: CodeMissing, `{ address: "10.0.0.2:80", weight: -1 }`: CodeRange,
+		`{ address: "10.0.0.3:80", a: 1 }`: CodeUnknownKey,
 	} {
 		found, skipped, err := ParseBackends("f", []byte("- 10.0.0.1:80\n- "+entry+"\n- 10.0.0.2:80\n"))
 		want := []Backend{{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 1}}

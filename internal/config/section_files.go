@@ -72,7 +72,8 @@ func (v *validator) folder(f *Folder) {
 		v.errorf(&f.Index, CodeRouteAnswer, "such as index.html", "%q is not the name of an index file", f.Index)
 	}
 	if v.has(&f.Fallback) && !IsServable(f.Fallback) {
-		v.errorf(&f.Fallback, CodeRouteAnswer, "such as index.html, without a slash or a leading dot", "%q is not a file below root", f.Fallback)
+		v.errorf(&f.Fallback, CodeRouteAnswer, "such as index.html, without a slash or a leading dot",
+			"%q is not a file below root", f.Fallback)
 	}
 }
 
@@ -102,7 +103,8 @@ func (v *validator) noteOpenFolder(open, guarded *Route, isGuardFirst bool) {
 		takes := func(own string) bool { return strings.HasPrefix(target+"/", strings.TrimSuffix(own, "/")+"/") }
 		if !isGuardFirst || !coversHosts(guarded.Match.Host, open.Match.Host) || !slices.ContainsFunc(guarded.wholeFolderAt(), takes) {
 			v.noteIn(open, wholeRoute, "move that folder out of this one, or add its filters here",
-				"requests for %s get the files in %s without passing the guard of the route in line %d", target, guarded.Files.Root, guarded.Line)
+				"requests for %s get the files in %s without passing the guard of the route in line %d",
+				target, guarded.Files.Root, guarded.Line)
 		}
 	}
 }

@@ -68,11 +68,13 @@ func (v *validator) canaries() {
 		p.ID = p.digest(v.poolOf[p.Canary])
 		switch other := first[p.Canary]; {
 		case other == nil && len(first) == maxCanaries:
-			v.errorf(&r.Promote, CodePromote, "remove promote from routes whose release is complete", "at most %d pools can be canaries", maxCanaries)
+			v.errorf(&r.Promote, CodePromote, "remove promote from routes whose release is complete",
+				"at most %d pools can be canaries", maxCanaries)
 		case other == nil:
 			first[p.Canary] = r
 		case !reflect.DeepEqual(other.Promote, p):
-			v.errorf(&r.Promote, CodePromote, "give both routes the same split and promote", "the route in line %s has the canary %q with other settings", LineIn(other.File, other.Line), p.Canary)
+			v.errorf(&r.Promote, CodePromote, "give both routes the same split and promote",
+				"the route in line %s has the canary %q with other settings", LineIn(other.File, other.Line), p.Canary)
 		}
 	}
 }
@@ -93,7 +95,8 @@ func (v *validator) canaryPools(r *Route) bool {
 	case stable.Weight == 0 || canary.Weight == 0:
 		v.errorf(&r.Promote, CodePromote, "give both pools a weight, or remove promote", "a pool with weight 0 gets no requests to compare")
 	case p.Canary == "" && stable.Weight == canary.Weight:
-		v.errorf(&r.Promote, CodePromote, "name it, such as canary: "+canary.Pool, "the weights are equal, so either pool can be the canary")
+		v.errorf(&r.Promote, CodePromote, "name it, such as canary: "+
+			canary.Pool, "the weights are equal, so either pool can be the canary")
 	default:
 		p.Canary, p.Stable, p.First = canary.Pool, stable.Pool, Share(canary.Weight)/Share(canary.Weight+stable.Weight)
 		return v.poolOf[p.Canary] != nil

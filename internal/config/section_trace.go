@@ -52,7 +52,8 @@ func (v *validator) trace(t *TraceSettings) {
 	}
 	for _, name := range keys(t.Headers) {
 		if !validToken(name) || strings.ContainsFunc(t.Headers[name], func(r rune) bool { return r < ' ' || r == 0x7f }) {
-			v.errorNode(v.keyAt(&t.Headers, name), CodeTrace, "", "%q is not the name of a header, or its value has a control character", name)
+			v.errorNode(v.keyAt(&t.Headers, name), CodeTrace,
+				"", "%q is not the name of a header, or its value has a control character", name)
 		}
 	}
 }

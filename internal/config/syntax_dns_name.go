@@ -14,7 +14,8 @@ import (
 func nameHasPort(address string) bool {
 	host, port, _ := strings.Cut(address, ":")
 	n, err := strconv.ParseUint(port, 10, 16)
-	return err == nil && n > 0 && isDNSName(host) && !strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
+	return err == nil && n > 0 && isDNSName(host) &&
+		!strings.HasSuffix("."+strings.TrimRight(strings.TrimSuffix(host, "."), "0123456789"), ".")
 }
 
 // dnsNameHint returns the advice for a backend that is neither an address nor a host name with a port.

@@ -26,7 +26,8 @@ func problemOfPath(path string) (problem, hint string) {
 	case pathPlaceholder.MatchString(path):
 		return "has a placeholder, which is not expanded here", "write ~^" + pathPlaceholder.ReplaceAllString(path, "/[^/]+") + "$"
 	case strings.Contains(path, "*"):
-		return "has a *, which is not a wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$", wildcardPath(path), regexp.QuoteMeta(path))
+		return "has a *, which is not a wildcard here", fmt.Sprintf("write %s; a literal * is ~^%s$",
+			wildcardPath(path), regexp.QuoteMeta(path))
 	case strings.Contains(path, "?"):
 		return "has a query, which is not part of a path", "write match: { query: { NAME: VALUE } }"
 	case strings.Contains(path, "#"):

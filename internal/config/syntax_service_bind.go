@@ -28,7 +28,8 @@ func parseServiceBind(text string) (ServiceBind, *scalarProblem) {
 	}
 	port, err := strconv.ParseUint(last, 10, 16)
 	if err != nil || at.Port() == 0 || uint16(port) < at.Port() {
-		return ServiceBind{}, isNot(text, "an address with a range of ports", `write two ports from 1 to 65535, the lower one first: "192.0.2.10:30000-30100"`)
+		return ServiceBind{}, isNot(text, "an address with a range of ports",
+			`write two ports from 1 to 65535, the lower one first: "192.0.2.10:30000-30100"`)
 	}
 	return ServiceBind{netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), uint16(port)}, nil
 }

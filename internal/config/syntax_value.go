@@ -33,7 +33,8 @@ func valueProblem(value string) (problem, hint string) {
 	case strings.HasPrefix(value, "^"), strings.Contains(value, ".*"):
 		return "looks like a regular expression, but is compared literally", "write '~" + value + "'" + literal
 	case value != "*/*" && (strings.HasPrefix(value, "*") || strings.HasSuffix(value, "*")):
-		return "has a *, which is not a wildcard here", "write '~^" + strings.ReplaceAll(regexp.QuoteMeta(value), `\*`, ".*") + "$'" + literal
+		return "has a *, which is not a wildcard here", "write '~^" +
+			strings.ReplaceAll(regexp.QuoteMeta(value), `\*`, ".*") + "$'" + literal
 	}
 	return "", ""
 }

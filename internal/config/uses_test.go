@@ -44,7 +44,8 @@ func TestFilesOfFiltersAreTheConfigurations(t *testing.T) {
 	if err := build(c.Routes[0].Filters[0].Node.WithFiles(map[string][]byte{"a": []byte("1"), "b": nil})); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff([]File{{Name: "b", Read: true}, {Name: "a", Content: []byte("1"), Read: true}, {Name: "b", Read: true}}, got); diff != "" {
+	if diff := cmp.Diff([]File{{Name: "b", Read: true}, {Name: "a", Content: []byte("1"), Read: true}, {Name: "b", Read: true}},
+		got); diff != "" {
 		t.Errorf("built: %s", diff)
 	}
 	if err := build(c.Routes[0].Filters[0].Node.WithFiles(nil)); err == nil || !strings.Contains(err.Error(), `file "a" was not read`) {
@@ -54,8 +55,10 @@ func TestFilesOfFiltersAreTheConfigurations(t *testing.T) {
 
 func TestAFilterUsesPoolsThatExist(t *testing.T) {
 	var got []File
-	_, err := Parse([]byte(strings.Replace(usingDocument, "pool: app }", "pool: ap }", 1)), Options{Host: testHost, Filters: usingFilters(&got)})
-	if err == nil || !strings.Contains(err.Error(), `3:55: LB1103 filter uses uses pool "ap", which does not exist`) || !strings.Contains(err.Error(), `did you mean "app"?`) {
+	_, err := Parse([]byte(strings.Replace(usingDocument, "pool: app }", "pool: ap }", 1)),
+		Options{Host: testHost, Filters: usingFilters(&got)})
+	if err == nil || !strings.Contains(err.Error(), `3:55: LB1103 filter uses uses pool "ap", which does not exist`) ||
+		!strings.Contains(err.Error(), `did you mean "app"?`) {
 		t.Errorf("got %v", err)
 	}
 }

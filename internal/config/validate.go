@@ -121,7 +121,8 @@ func (v *validator) node() {
 		if !v.has(at) {
 			at = &c.Node.DataDir
 		}
-		v.errorf(at, CodePath, "give each its own directory: data_dir must survive a reboot, and run_dir must not", "node.data_dir and node.run_dir are both %s", c.Node.RunDir)
+		v.errorf(at, CodePath, "give each its own directory: data_dir must survive a reboot, and run_dir must not",
+			"node.data_dir and node.run_dir are both %s", c.Node.RunDir)
 	}
 	v.socketLength(c)
 	v.readOnlySocket(&c.Admin)
@@ -230,7 +231,8 @@ func (v *validator) store(s *StoreSettings) {
 		case !ok || u.Port() == "" || u.Path != "" || u.RawQuery != "" || u.Fragment != "":
 			v.errorf(&s.URL[i], CodeAddress, "write https://HOST:2379", "%s is not the URL of an etcd member", quote(s.URL[i]))
 		case u.Scheme == "http" && s.CA+s.Cert != "", !strings.HasPrefix(s.URL[0], u.Scheme+":"):
-			v.errorf(&s.URL[i], CodeAddress, "use https for all members", "%s does not match the TLS settings of the store", quote(s.URL[i]))
+			v.errorf(&s.URL[i], CodeAddress, "use https for all members", "%s does not match the TLS settings of the store",
+				quote(s.URL[i]))
 		}
 	}
 	for _, file := range []*string{&s.CA, &s.Cert, &s.Key} {
@@ -315,7 +317,8 @@ func (v *validator) binds() {
 // poolExists reports a reference to a pool that does not exist.
 func (v *validator) poolExists(at any, name, who string) {
 	if v.has(at) && v.poolOf[name] == nil && !v.failed[v.places[&v.config.Pools].node] {
-		v.errorf(at, CodeRoutePool, hintForValue("routes.*.pool", name, nearest(name, keys(v.poolOf))), "%s uses pool %q, which does not exist", who, name)
+		v.errorf(at, CodeRoutePool, hintForValue("routes.*.pool", name, nearest(name, keys(v.poolOf))),
+			"%s uses pool %q, which does not exist", who, name)
 	}
 }
 
@@ -349,9 +352,11 @@ func (v *validator) minIdle(p *Pool) {
 	minIdle, most := &p.Connections.MinIdle, min(p.Connections.Idle, p.Connections.PerBackend)
 	switch {
 	case *minIdle > 0 && p.ProxyProtocol != "":
-		v.errorf(minIdle, CodeProxyHeader, "leave min_idle out", "a connection with a PROXY header belongs to one client; the proxy cannot open it in advance")
+		v.errorf(minIdle, CodeProxyHeader, "leave min_idle out",
+			"a connection with a PROXY header belongs to one client; the proxy cannot open it in advance")
 	case *minIdle > most:
-		v.errorf(minIdle, CodeRange, "raise idle and per_backend to it", "min_idle is %d, but the pool keeps at most %d idle connections", *minIdle, most)
+		v.errorf(minIdle, CodeRange, "raise idle and per_backend to it",
+			"min_idle is %d, but the pool keeps at most %d idle connections", *minIdle, most)
 	}
 }
 
@@ -425,19 +430,22 @@ func (v *validator) unixBackend(p *Pool, b *Backend, file string) {
 	case !path.IsAbs(file) || len(file) > maxSocketPath:
 		v.errorf(&b.Address, CodeAddress, "", "backend %q: unix: needs an absolute path of at most %d bytes", b.Address, maxSocketPath)
 	case p.TLS != nil && p.TLS.ServerName == "" && !p.TLS.Insecure:
-		v.errorf(&b.Address, CodeServerName, "set tls.server_name", "backend %q has no host name to verify its certificate against", b.Address)
+		v.errorf(&b.Address, CodeServerName, "set tls.server_name",
+			"backend %q has no host name to verify its certificate against", b.Address)
 	}
 }
 
 func (v *validator) hash(p *Pool) {
 	if p.BoundedLoad > 0 && !p.Hashes() {
-		v.errorf(&p.BoundedLoad, CodeHash, "write balance: maglev", "bounded_load is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
+		v.errorf(&p.BoundedLoad, CodeHash, "write balance: maglev",
+			"bounded_load is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
 	}
 	if p.Hash == nil {
 		return
 	}
 	if !p.Hashes() {
-		v.errorf(&p.Hash, CodeHash, "write balance: maglev", "hash is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
+		v.errorf(&p.Hash, CodeHash, "write balance: maglev",
+			"hash is for balance maglev and ring_hash; this pool balances by %s", p.Balance)
 	}
 	if count(v.has(&p.Hash.Header), v.has(&p.Hash.Cookie), v.has(&p.Hash.Client), v.has(&p.Hash.Key)) != 1 {
 		v.errorf(&p.Hash, CodeHash, "", "hash needs exactly one of header, cookie, client, key")

@@ -31,9 +31,11 @@ func (v *validator) clusterLimit(f *FilterSpec) {
 	switch c := v.config.Cluster; {
 	case !f.role.Has(CountsInCluster):
 	case c == nil:
-		v.errorNode(f.place, CodeCacheShare, "add the section cluster, or remove over", "over: cluster of %s needs other nodes, but this node has no cluster", f.Name)
+		v.errorNode(f.place, CodeCacheShare, "add the section cluster, or remove over",
+			"over: cluster of %s needs other nodes, but this node has no cluster", f.Name)
 	case c.Bind.IsValid() && !c.CacheBind().IsValid():
-		v.errorf(&c.Bind, CodeCacheShare, "choose a port from 1 to 65534", "over: cluster in %s uses the port that follows the port of cluster.bind, but no port follows %s", f.Name, c.Bind)
+		v.errorf(&c.Bind, CodeCacheShare, "choose a port from 1 to 65534",
+			"over: cluster in %s uses the port that follows the port of cluster.bind, but no port follows %s", f.Name, c.Bind)
 	}
 }
 
@@ -41,8 +43,10 @@ func (v *validator) sharedCache(c *Config) {
 	switch {
 	case !c.Cache.Share:
 	case c.Cluster == nil:
-		v.errorf(&c.Cache.Share, CodeCacheShare, "add the section cluster, or remove share", "cache.share needs other nodes, but this node has no cluster")
+		v.errorf(&c.Cache.Share, CodeCacheShare, "add the section cluster, or remove share",
+			"cache.share needs other nodes, but this node has no cluster")
 	case c.Cluster.Bind.IsValid() && !c.Cluster.CacheBind().IsValid():
-		v.errorf(&c.Cluster.Bind, CodeCacheShare, "choose a port from 1 to 65534", "cache.share uses the port that follows the port of cluster.bind, but no port follows %s", c.Cluster.Bind)
+		v.errorf(&c.Cluster.Bind, CodeCacheShare, "choose a port from 1 to 65534",
+			"cache.share uses the port that follows the port of cluster.bind, but no port follows %s", c.Cluster.Bind)
 	}
 }

@@ -33,8 +33,10 @@ func (v *validator) check(p *Pool) {
 	if c == nil {
 		return
 	}
-	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.UDP), v.has(&c.DNS), v.has(&c.GRPC), v.has(&c.MySQL), v.has(&c.Postgres), v.has(&c.Redis), v.has(&c.Func)) != 1 {
-		v.errorf(c, CodeCheckKind, "write http: /PATH, tcp: true, udp: true, dns: NAME, grpc: SERVICE, mysql: USER, postgres: USER or redis: any",
+	if count(v.has(&c.HTTP), v.has(&c.TCP), v.has(&c.UDP), v.has(&c.DNS), v.has(&c.GRPC), v.has(&c.MySQL),
+		v.has(&c.Postgres), v.has(&c.Redis), v.has(&c.Func)) != 1 {
+		v.errorf(c, CodeCheckKind,
+			"write http: /PATH, tcp: true, udp: true, dns: NAME, grpc: SERVICE, mysql: USER, postgres: USER or redis: any",
 			"a check is exactly one of http, tcp, udp, dns, grpc, mysql, postgres, redis, func")
 		return
 	}
@@ -46,7 +48,8 @@ func (v *validator) check(p *Pool) {
 	}
 	v.checkDatagram(c)
 	if v.has(&c.HTTP) && !validTarget(c.HTTP) {
-		v.errorf(&c.HTTP, CodeCheckKind, hintForValue("pools.*.check.http", c.HTTP, "begin it with /"), "%q is not a valid request path", c.HTTP)
+		v.errorf(&c.HTTP, CodeCheckKind, hintForValue("pools.*.check.http", c.HTTP, "begin it with /"),
+			"%q is not a valid request path", c.HTTP)
 	}
 	if v.has(&c.Host) && !validField(c.Host) {
 		v.errorf(&c.Host, CodeText, "", "%q cannot be a Host", c.Host)
@@ -61,7 +64,8 @@ func (v *validator) check(p *Pool) {
 	secure := p.TLS != nil && !otherPort && !c.IsUDP() && c.Func == ""
 	needsName := p.TLS.NamedByHost() && (secure || c.TLS)
 	if needsName && !p.TLS.Insecure && !v.has(&c.Host) {
-		v.errorf(c, CodeServerName, "add host, with a site that all backends serve", "pool %q takes its server name from the request's host, but its check sets no host", p.Name)
+		v.errorf(c, CodeServerName, "add host, with a site that all backends serve",
+			"pool %q takes its server name from the request's host, but its check sets no host", p.Name)
 	}
 	v.checkParts(c, secure, needsName)
 }
@@ -81,7 +85,8 @@ func (v *validator) checkDatagram(c *Check) {
 	case v.has(&c.UDP) && !c.UDP:
 		v.errorf(&c.UDP, CodeCheckKind, "remove the check to have none", "udp: false does not define a check")
 	case v.has(&c.DNS) && !validQueryName(c.DNS):
-		v.errorf(&c.DNS, CodeCheckKind, `write a name that the servers resolve, such as example.com, or "." for the root`, "%q is not a valid name for a DNS query", c.DNS)
+		v.errorf(&c.DNS, CodeCheckKind, `write a name that the servers resolve, such as example.com, or "." for the root`,
+			"%q is not a valid name for a DNS query", c.DNS)
 	case c.IsUDP() && c.TLS:
 		v.errorf(&c.TLS, CodeCheckKind, "remove it", "a UDP check cannot use TLS")
 	case c.UDP && (len(c.Steps) > 1 || len(send) > maxCheckDatagram):
@@ -130,7 +135,8 @@ func (v *validator) checkParts(c *Check, secure, needsName bool) {
 func (v *validator) checkEndpoint(p *Pool, b *Backend) {
 	if p.Check == nil {
 		if b.CheckPort != 0 || b.CheckAddress.IsValid() {
-			v.errorf(b, CodeCheckKind, "add check to the pool", "backend %s has a port or address for checks, but its pool has no check", b.Address)
+			v.errorf(b, CodeCheckKind, "add check to the pool",
+				"backend %s has a port or address for checks, but its pool has no check", b.Address)
 		}
 		return
 	}
@@ -138,7 +144,8 @@ func (v *validator) checkEndpoint(p *Pool, b *Backend) {
 	case strings.HasPrefix(b.Address, "unix:") && (c.Port != 0) != c.Address.IsValid():
 		v.errorf(b, CodeCheckKind, "set check_address and check_port", "backend %s has no IP address and no port to check", b.Address)
 	case c.Address.IsUnspecified() || c.Address.IsMulticast(), c.Address.IsValid() && p.Bind.IsValid() && c.Address.Is4() != p.Bind.Is4():
-		v.errorf(b, CodeAddress, "write a host address with the same IP version as bind", "%s cannot be checked at %s", b.Address, c.Address)
+		v.errorf(b, CodeAddress, "write a host address with the same IP version as bind", "%s cannot be checked at %s",
+			b.Address, c.Address)
 	}
 }
 
@@ -150,7 +157,8 @@ func (v *validator) checkHeaders(c *Check) {
 		case isFraming(name):
 			v.errorNode(at, CodeCheckKind, "remove it", "header %q is set by the check itself", name)
 		case !validToken(name) || !validField(c.Headers[name]):
-			v.errorNode(at, CodeCheckKind, "", "%q is not a header name, or its value has a control character or leading or trailing space", name)
+			v.errorNode(at, CodeCheckKind,
+				"", "%q is not a header name, or its value has a control character or leading or trailing space", name)
 		}
 	}
 }
@@ -180,7 +188,8 @@ func (v *validator) checkTexts(c *Check) {
 	}
 	for _, text := range expected {
 		if strings.HasPrefix(*text, "~") || strings.HasPrefix(*text, "^") {
-			v.errorf(text, CodeText, "write a part of the response, without ~ or ^ in front", "a check searches for plain text, not for a pattern")
+			v.errorf(text, CodeText, "write a part of the response, without ~ or ^ in front",
+				"a check searches for plain text, not for a pattern")
 		}
 	}
 	for _, text := range slices.Concat(sent, expected) {
@@ -202,6 +211,7 @@ func (v *validator) noteCheck(p *Pool) {
 		return
 	}
 	if slices.ContainsFunc(p.Backends, func(b *Backend) bool { return isMySQL(p.Name, b.Address, c.For(b).Port) }) {
-		v.note(&c.TCP, "write check: { mysql: USER }", "MySQL and MariaDB block a node after 100 incomplete handshakes, which tcp checks can cause")
+		v.note(&c.TCP, "write check: { mysql: USER }",
+			"MySQL and MariaDB block a node after 100 incomplete handshakes, which tcp checks can cause")
 	}
 }

@@ -28,8 +28,10 @@ func (v *validator) discover(p *Pool) {
 	if d == nil {
 		return
 	}
-	if count(v.has(&d.DNS), v.has(&d.SRV), v.has(&d.File), v.has(&d.HTTP), v.has(&d.Consul), v.has(&d.Etcd), v.has(&d.Kubernetes), v.has(&d.Docker), v.has(&d.Func)) != 1 {
-		v.errorf(&p.Discover, CodeDiscover, "", "discover needs exactly one of dns, srv, file, http, consul, etcd, kubernetes, docker, func")
+	if count(v.has(&d.DNS), v.has(&d.SRV), v.has(&d.File), v.has(&d.HTTP), v.has(&d.Consul), v.has(&d.Etcd),
+		v.has(&d.Kubernetes), v.has(&d.Docker), v.has(&d.Func)) != 1 {
+		v.errorf(&p.Discover, CodeDiscover,
+			"", "discover needs exactly one of dns, srv, file, http, consul, etcd, kubernetes, docker, func")
 		return
 	}
 	if v.has(&d.DNS) {
@@ -144,5 +146,6 @@ func (v *validator) foundName(p *Pool) {
 		p.TLS.ServerName, _, _ = net.SplitHostPort(p.Discover.DNS)
 		return
 	}
-	v.errorf(&p.TLS, CodeServerName, "set tls.server_name", "the discovered backends of pool %q have no host name to verify their certificates against", p.Name)
+	v.errorf(&p.TLS, CodeServerName, "set tls.server_name",
+		"the discovered backends of pool %q have no host name to verify their certificates against", p.Name)
 }

@@ -103,7 +103,8 @@ func (v *validator) serviceFailover(s *Service, p *Pool) {
 			"service %q cannot close the connections to a previous backend, as balance: first%s requires", s.Name, inPool(p.Name))
 	}
 	if p.Fallback != "" {
-		v.errorf(&s.Pool, CodeServicePool, "list its backends in the pool, as backups", "service %q cannot use the fallback of pool %q", s.Name, p.Name)
+		v.errorf(&s.Pool, CodeServicePool, "list its backends in the pool, as backups",
+			"service %q cannot use the fallback of pool %q", s.Name, p.Name)
 	}
 }
 
@@ -118,8 +119,10 @@ func (v *validator) noteFailover(p *Pool) {
 		v.note(&p.Balance, "add a check", "without a check, pool %q keeps using its first backend when that fails", p.Name)
 	case p.Fallback != "" && p.Check == nil && p.Outlier.MaxEjected < 1 && p.Discover == nil && len(p.Backends) > 0:
 		v.note(&p.Fallback, "add a check", "without a check, pool %q does not use its fallback when its backends fail", p.Name)
-	case backups > 0 && len(p.Backends) == backups+1 && v.has(&p.Outlier) && p.Outlier.MaxEjected > 0 && p.Outlier.MaxEjected < 1 && !p.OneAtATime():
-		v.note(&p.Outlier, "add max_ejected: 100%", "pool %q has no other backend to compare with, so errors do not move its requests to a backup", p.Name)
+	case backups > 0 && len(p.Backends) == backups+1 && v.has(&p.Outlier) && p.Outlier.MaxEjected > 0 &&
+		p.Outlier.MaxEjected < 1 && !p.OneAtATime():
+		v.note(&p.Outlier, "add max_ejected: 100%",
+			"pool %q has no other backend to compare with, so errors do not move its requests to a backup", p.Name)
 	case backups > 1 && len(p.Backends) == backups+1 && !v.has(&p.Balance):
 		v.note(&p.Backends, "write balance: first to use one at a time, or balance: ewma",
 			"the %d backups of pool %q all get requests when its backend fails", backups, p.Name)

@@ -43,12 +43,15 @@ func (v *validator) fragments() {
 		case !known:
 			first[a], alone[a] = t, map[lb.Protocol]taker{}
 		case *one.fragments != *t.fragments:
-			v.errorf(v.said(t), CodeFragments, "write the same value in both", "%s at %s has fragments: %s, and %s has fragments: %s", t.name, a, *t.fragments, one.name, *one.fragments)
+			v.errorf(v.said(t), CodeFragments, "write the same value in both",
+				"%s at %s has fragments: %s, and %s has fragments: %s", t.name, a, *t.fragments, one.name, *one.fragments)
 			continue
 		}
 		other, taken := alone[a][t.protocol]
 		if *t.fragments == FragmentsHash && taken && !t.sharesFragments(other) {
-			v.errorf(v.said(t), CodeFragments, "give it an address of its own; only UDP services with one pool and one forward, other than nat, can share it", "%s accepts fragments at %s, and so does %s, but fragments carry no %s port", t.name, a, other.name, t.protocol)
+			v.errorf(v.said(t), CodeFragments,
+				"give it an address of its own; only UDP services with one pool and one forward, other than nat, can share it",
+				"%s accepts fragments at %s, and so does %s, but fragments carry no %s port", t.name, a, other.name, t.protocol)
 			continue
 		}
 		alone[a][t.protocol] = t

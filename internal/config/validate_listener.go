@@ -28,7 +28,8 @@ func (v *validator) listenerFilters(l *Listener) {
 			}
 			for m := range f.matches {
 				if m.NeedsRequest() {
-					v.errorf(m, CodeOtherSetting, "keep only client", "this condition applies only to requests; listener %q has protocol %s", l.Name, l.Protocol)
+					v.errorf(m, CodeOtherSetting, "keep only client",
+						"this condition applies only to requests; listener %q has protocol %s", l.Name, l.Protocol)
 				}
 			}
 		}
@@ -58,7 +59,8 @@ func (v *validator) listenerTemplates() {
 func (v *validator) fitsCache(l *Listener, r *Route, keyed []string) bool {
 	for _, f := range l.Filters {
 		if picks(f) {
-			v.errorNode(f.place, CodeFilterOrder, pickBeforeCacheHint, "%s would not pick the backends from which the cache fetches", f.Name)
+			v.errorNode(f.place, CodeFilterOrder, pickBeforeCacheHint,
+				"%s would not pick the backends from which the cache fetches", f.Name)
 			return false
 		}
 		for _, t := range f.templates {
@@ -82,9 +84,11 @@ func (v *validator) certificateSources(l *Listener) {
 		isSupplied = true
 		switch {
 		case l.TLS == nil:
-			v.errorNode(f.place, CodeTLSNeeded, "write protocol: https and tls: {}", "%s supplies certificates, but listener %q has no tls", f.Name, l.Name)
+			v.errorNode(f.place, CodeTLSNeeded, "write protocol: https and tls: {}",
+				"%s supplies certificates, but listener %q has no tls", f.Name, l.Name)
 		case f.IsConditional():
-			v.errorNode(f.place, CodeOtherSetting, "remove when and unless", "%s supplies certificates during the handshake, before there is a request to test its conditions on", f.Name)
+			v.errorNode(f.place, CodeOtherSetting, "remove when and unless",
+				"%s supplies certificates during the handshake, before there is a request to test its conditions on", f.Name)
 		}
 	}
 	if l.TLS != nil && !v.has(&l.TLS.Certificates) && !isSupplied {
@@ -97,12 +101,14 @@ func (v *validator) listenerTLS(l *Listener) {
 	switch {
 	case l.Protocol == ListenTLS && !v.has(&l.TLS) && v.has(&l.Passthrough): // it decrypts nothing
 		if v.has(&l.ServerNames) {
-			v.errorf(&l.ServerNames, CodeTLSNeeded, "add tls with certificates, or write passthrough", "server_names selects pools for decrypted connections, and listener %q has no tls", l.Name)
+			v.errorf(&l.ServerNames, CodeTLSNeeded, "add tls with certificates, or write passthrough",
+				"server_names selects pools for decrypted connections, and listener %q has no tls", l.Name)
 		}
 	case secure && !v.has(&l.TLS):
 		v.errorf(&l.Name, CodeTLSNeeded, "add tls with certificates", "listener %q has protocol %s but no tls", l.Name, l.Protocol)
 	case !secure && v.has(&l.TLS):
-		v.errorf(&l.TLS, CodeTLSRefused, "write protocol: https, or tls for other protocols", "listener %q has tls, but its protocol is %s", l.Name, l.Protocol)
+		v.errorf(&l.TLS, CodeTLSRefused, "write protocol: https, or tls for other protocols",
+			"listener %q has tls, but its protocol is %s", l.Name, l.Protocol)
 	}
 	v.http3(l)
 	if l.TLS == nil {
@@ -134,26 +140,31 @@ func (v *validator) listenerTLS(l *Listener) {
 func (v *validator) http3(l *Listener) {
 	switch {
 	case !l.HTTP3 && l.QUIC != nil:
-		v.errorf(&l.QUIC, CodeOtherSetting, "add http3: true, or remove quic", "quic is for HTTP/3, which listener %q does not serve", l.Name)
+		v.errorf(&l.QUIC, CodeOtherSetting, "add http3: true, or remove quic",
+			"quic is for HTTP/3, which listener %q does not serve", l.Name)
 	case !l.HTTP3:
 	case l.Protocol != ListenHTTPS:
-		v.errorf(&l.HTTP3, CodeOtherSetting, "write protocol: https", "http3 is for protocol https; listener %q has protocol %s", l.Name, l.Protocol)
+		v.errorf(&l.HTTP3, CodeOtherSetting, "write protocol: https",
+			"http3 is for protocol https; listener %q has protocol %s", l.Name, l.Protocol)
 	case l.ProxyProtocol != nil:
 		v.errorf(&l.HTTP3, CodeOtherSetting, "remove http3, or add a listener without proxy_protocol for it",
-			"listener %q expects PROXY headers, and HTTP/3 has none: load balancers in front cannot report the address of a client over QUIC", l.Name)
+			"listener %q expects PROXY headers, and HTTP/3 has none: "+
+				"load balancers in front cannot report the address of a client over QUIC", l.Name)
 	}
 }
 
 // listenerPools checks the pools that a listener names.
 func (v *validator) listenerPools(l *Listener) {
 	if l.Protocol != ListenHTTPS && l.Protocol != ListenTLS && v.has(&l.Passthrough) {
-		v.errorf(&l.Passthrough, CodeListenerPool, "write protocol: tls", "passthrough is for protocols https and tls; listener %q has protocol %s", l.Name, l.Protocol)
+		v.errorf(&l.Passthrough, CodeListenerPool, "write protocol: tls",
+			"passthrough is for protocols https and tls; listener %q has protocol %s", l.Name, l.Protocol)
 	} else {
 		v.serverNames(l, &l.Passthrough, true)
 	}
 	switch {
 	case l.Protocol.HasRoutes() && v.has(&l.Pool):
-		v.errorf(&l.Pool, CodeListenerPool, "name it in a route", "listener %q has protocol %s; only tcp and tls listeners name a pool", l.Name, l.Protocol)
+		v.errorf(&l.Pool, CodeListenerPool, "name it in a route",
+			"listener %q has protocol %s; only tcp and tls listeners name a pool", l.Name, l.Protocol)
 	case l.Protocol != ListenTLS && v.has(&l.ServerNames):
 		v.errorf(&l.ServerNames, CodeListenerPool, "", "server_names is for protocol tls; listener %q has protocol %s", l.Name, l.Protocol)
 	case !l.Protocol.HasRoutes() && !v.has(&l.Pool) && !v.has(&l.ServerNames) && !v.has(&l.Passthrough):
@@ -175,12 +186,15 @@ func (v *validator) streamPool(l *Listener, name *string, passthrough bool) {
 		case p.TLS == nil:
 			continue
 		case passthrough:
-			v.errorf(name, CodeListenerPool, withoutTLS, "listener %q passes the TLS of its clients through, and pool %q would encrypt it again", l.Name, p.Name)
+			v.errorf(name, CodeListenerPool, withoutTLS,
+				"listener %q passes the TLS of its clients through, and pool %q would encrypt it again", l.Name, p.Name)
 		case l.ServesPostgres() || p.Check != nil && (p.Check.Postgres != nil || p.Check.MySQL != nil):
 			v.errorf(name, CodeListenerPool, withoutTLS,
-				"listener %q would begin TLS to pool %q at once, but PostgreSQL and MySQL negotiate it in their own protocols", l.Name, p.Name)
+				"listener %q would begin TLS to pool %q at once, but PostgreSQL and MySQL negotiate it in their own protocols",
+				l.Name, p.Name)
 		case p.TLS.NamedByHost():
-			v.errorf(name, CodeServerName, "use a pool with a fixed tls.server_name", "pool %q takes its server name from the request's host, but listener %q has no requests", p.Name, l.Name)
+			v.errorf(name, CodeServerName, "use a pool with a fixed tls.server_name",
+				"pool %q takes its server name from the request's host, but listener %q has no requests", p.Name, l.Name)
 		default:
 			continue
 		}
@@ -227,16 +241,21 @@ func (v *validator) listenerSettings(l *Listener) {
 	case stream && v.has(&l.EarlyHints):
 		v.errorf(&l.EarlyHints, CodeOtherSetting, "", "listener %q has protocol %s, which has no early hints", l.Name, l.Protocol)
 	case stream && v.has(&l.HTTP2):
-		v.errorf(&l.HTTP2, CodeOtherSetting, "remove http2", "http2 is for http and https listeners; listener %q has protocol %s", l.Name, l.Protocol)
+		v.errorf(&l.HTTP2, CodeOtherSetting, "remove http2",
+			"http2 is for http and https listeners; listener %q has protocol %s", l.Name, l.Protocol)
 	case v.has(&l.Streams) && (stream || !l.HTTP2 && !l.HTTP3):
-		v.errorf(&l.Streams, CodeOtherSetting, "remove streams", "streams is for HTTP/2 and HTTP/3, which listener %q does not serve", l.Name)
+		v.errorf(&l.Streams, CodeOtherSetting, "remove streams",
+			"streams is for HTTP/2 and HTTP/3, which listener %q does not serve", l.Name)
 	case v.has(&l.Goaway) && (stream || !l.HTTP2):
 		v.errorf(&l.Goaway, CodeOtherSetting, "remove goaway", "goaway is for HTTP/2, which listener %q does not serve", l.Name)
 	case stream && v.has(&l.HalfClose):
-		v.errorf(&l.HalfClose, CodeOtherSetting, "", "half_close applies only to requests; listener %q has protocol %s, which always passes a half-close on", l.Name, l.Protocol)
+		v.errorf(&l.HalfClose, CodeOtherSetting,
+			"", "half_close applies only to requests; listener %q has protocol %s, which always passes a half-close on", l.Name, l.Protocol)
 	case stream && (v.has(&l.KeepaliveTimeout) || v.has(&l.HeadTimeout)):
-		v.errorf(&l.Name, CodeOtherSetting, "write idle_timeout", "listener %q has no requests, so keepalive_timeout and head_timeout do not apply", l.Name)
+		v.errorf(&l.Name, CodeOtherSetting, "write idle_timeout",
+			"listener %q has no requests, so keepalive_timeout and head_timeout do not apply", l.Name)
 	case !stream && v.has(&l.IdleTimeout) && !v.has(&l.Passthrough):
-		v.errorf(&l.IdleTimeout, CodeOtherSetting, "write keepalive_timeout, or timeout: { idle, tunnel }", "idle_timeout is for tcp and tls listeners; listener %q has protocol %s", l.Name, l.Protocol)
+		v.errorf(&l.IdleTimeout, CodeOtherSetting, "write keepalive_timeout, or timeout: { idle, tunnel }",
+			"idle_timeout is for tcp and tls listeners; listener %q has protocol %s", l.Name, l.Protocol)
 	}
 }

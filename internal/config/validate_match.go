@@ -48,7 +48,8 @@ func (v *validator) conditionsOnIdentity() {
 			for _, name := range m.headers() {
 				if identity[name] {
 					v.errorNode(f.place, CodeMatch, "compare the path, the client or a header that clients send",
-						"the condition of %s never finds header %q: only a filter can set it, and conditions are tested before any filter runs", f.Name, name)
+						"the condition of %s never finds header %q: only a filter can set it, "+
+							"and conditions are tested before any filter runs", f.Name, name)
 				}
 			}
 		}
@@ -84,7 +85,8 @@ func (m *Match) NeedsRequest() bool {
 
 // matchesAll reports whether there is no condition.
 func (c *Conditions) matchesAll() bool {
-	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.SNI)+len(c.Method)+len(c.Header)+len(c.Query)+len(c.Cookie) == 0
+	return slices.Contains(c.Paths(), "/") && len(c.Client)+len(c.Host)+len(c.SNI)+len(c.Method)+len(c.Header)+len(c.Query)+
+		len(c.Cookie) == 0
 }
 
 // Paths returns Path, or "/" (which matches all paths) if that is empty.
@@ -157,7 +159,8 @@ func (v *validator) values(m *map[string]Values, what string, check func(at Node
 			if problem, hint := valueProblem(value); problem != "" {
 				v.errorNode(v.places[m].Key(name), CodeMatch, hint, "%s %q: %s %s", what, name, quote(value), problem)
 			} else if !strings.HasPrefix(value, "~") && placeholder.IsIn(value) {
-				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list", "%s %q: placeholders are not expanded here", what, name)
+				v.errorNode(v.places[m].Key(name), CodeMatch, "write the values in a list",
+					"%s %q: placeholders are not expanded here", what, name)
 			}
 		}
 		check(at, name, slices.DeleteFunc(slices.Clone((*m)[name]), func(value string) bool { return strings.HasPrefix(value, "~") }))
@@ -214,7 +217,8 @@ func (v *validator) matchHeader(at Node, name string, exact []string) {
 	case !validToken(name):
 		v.errorNode(at, CodeMatch, hintForValue("routes.*.match.header", name, ""), "%q is not the name of a header", name)
 	case slices.ContainsFunc(exact, func(value string) bool { return !validField(value) }):
-		v.errorNode(at, CodeMatch, "write the value without them", "header %q: a value never has a control character or leading or trailing space", name)
+		v.errorNode(at, CodeMatch, "write the value without them",
+			"header %q: a value never has a control character or leading or trailing space", name)
 	case !strings.EqualFold(name, "upgrade"): // the proxy stores Upgrade separately, so routes can match it
 		v.arrives(at, CodeMatch, name)
 	}
@@ -233,7 +237,8 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 		v.errorNode(at, CodeMatch, "write "+name[1:], "query parameter %q: the ? is not part of the name", name)
 	}
 	if escaped := percentEscape.FindString(name + " " + strings.Join(exact, " ")); escaped != "" {
-		v.errorNode(at, CodeMatch, "write the character itself", "query parameter %q: queries are compared without escapes such as %s", name, escaped)
+		v.errorNode(at, CodeMatch, "write the character itself",
+			"query parameter %q: queries are compared without escapes such as %s", name, escaped)
 	}
 }
 
@@ -252,14 +257,16 @@ func (v *validator) arrives(at Node, code, name string) {
 	case readsLikeOwned(name):
 		v.errorNode(at, code, "write "+plain, "header %q is always dropped from requests: some backends would read it as %s", name, plain)
 	default:
-		v.errorNode(at, code, "set proxy_headers: { underscores: true }", "header %q is dropped from requests because of its underscore: some backends would read it as %s", name, plain)
+		v.errorNode(at, code, "set proxy_headers: { underscores: true }",
+			"header %q is dropped from requests because of its underscore: some backends would read it as %s", name, plain)
 	}
 }
 
 // isHopByHop reports whether a field is removed before a request is routed (RFC
 // 9110 section 7.6.1).
 func isHopByHop(name string) bool {
-	return slices.Contains([]string{"connection", "http2-settings", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"}, strings.ToLower(name))
+	return slices.Contains([]string{"connection", "http2-settings", "keep-alive", "proxy-connection",
+		"te", "transfer-encoding", "upgrade"}, strings.ToLower(name))
 }
 
 func (v *validator) routeListener(name *string) {
@@ -268,7 +275,8 @@ func (v *validator) routeListener(name *string) {
 	case l == nil:
 		v.errorf(name, CodeRouteListener, nearest(*name, keys(v.listenerOf)), "route matches listener %q, which does not exist", *name)
 	case !l.Protocol.HasRoutes():
-		v.errorf(name, CodeRouteListener, "set pool in the listener instead", "listener %q has protocol %s, which has no routes", *name, l.Protocol)
+		v.errorf(name, CodeRouteListener, "set pool in the listener instead",
+			"listener %q has protocol %s, which has no routes", *name, l.Protocol)
 	}
 }
 
@@ -288,13 +296,15 @@ func (v *validator) host(host *string) {
 	name, wildcard := strings.CutPrefix(*host, "*.")
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	if inner, ok := strings.CutPrefix(name, "["); ok && !wildcard {
-		if a, err := netip.ParseAddr(strings.TrimSuffix(inner, "]")); err == nil && a.Is6() && a.Zone() == "" && strings.HasSuffix(inner, "]") {
+		if a, err := netip.ParseAddr(strings.TrimSuffix(inner, "]")); err == nil && a.Is6() && a.Zone() == "" &&
+			strings.HasSuffix(inner, "]") {
 			*host = "[" + a.String() + "]"
 			return
 		}
 	}
 	if !isHostPattern(name) {
-		v.errorf(host, CodeMatch, hintForValue("routes.*.match.host.*", *host, hostPatternHint(name)), "%q is not a valid host pattern", *host)
+		v.errorf(host, CodeMatch, hintForValue("routes.*.match.host.*", *host, hostPatternHint(name)),
+			"%q is not a valid host pattern", *host)
 		return
 	}
 	if wildcard {

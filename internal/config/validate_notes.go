@@ -35,7 +35,9 @@ func (v *validator) notes() {
 	}
 	v.notePools()
 	*v.options.Notes = v.config.Notes()
-	slices.SortStableFunc(*v.options.Notes, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, a.Column-b.Column) })
+	slices.SortStableFunc(*v.options.Notes, func(a, b *Error) int {
+		return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, a.Column-b.Column)
+	})
 }
 
 // note adds a note at a field outside the routes.
@@ -95,7 +97,8 @@ func (m *Match) takes(l *Listener) bool {
 func (v *validator) noteRoute(r *Route) {
 	for _, path := range r.Match.Path {
 		if rest, ok := strings.CutPrefix(path, "~/"); ok && rest != "" {
-			v.noteIn(r, func(r *Route) any { return &r.Match.Path }, "write ~^/"+rest+" for the beginning only, or ~.*/"+rest+" if that is intended",
+			v.noteIn(r, func(r *Route) any { return &r.Match.Path }, "write ~^/"+rest+" for the beginning only, or ~.*/"+
+				rest+" if that is intended",
 				"this expression matches anywhere in a path, such as /x/%s", rest)
 		}
 	}
@@ -110,7 +113,8 @@ func (v *validator) noteRoute(r *Route) {
 		v.noteIn(r, func(r *Route) any { return &r.Respond.Body }, "write text in place of body", "placeholders are not expanded in body")
 	}
 	if !r.Timeout.DefaultTotal && r.Timeout.Request > r.Timeout.Total {
-		v.noteIn(r, func(r *Route) any { return &r.Timeout.Total }, "", "total would end requests before the request timeout, which is %s", r.Timeout.Request)
+		v.noteIn(r, func(r *Route) any { return &r.Timeout.Total },
+			"", "total would end requests before the request timeout, which is %s", r.Timeout.Request)
 	}
 }
 

@@ -17,33 +17,65 @@ func TestRoutesThatGetNoRequestAreNoted(t *testing.T) {
 	}{
 		{"behind a catch-all", "", []string{"pool: app", "match: { path: /admin/ }, pool: app", "pool: app"}, []int{2, 3}},
 		{"before it", "", []string{"match: { path: /admin/ }, pool: app", "pool: app"}, nil},
-		{"each way to match all", "", []string{"match: { path: / }, pool: app", "match: { path: ~.* }, pool: app", "match: { path: ~^/ }, pool: app", "match: { host: a.example }, pool: app"}, []int{2, 3, 4}},
-		{"a longer path", "", []string{"match: { path: /a }, pool: app", "match: { path: /a/b }, pool: app", "match: { path: =/a }, pool: app", "match: { path: /ab }, pool: app", "match: { path: ~^/a/.*x }, pool: app", "match: { path: ~^/a }, pool: app"}, []int{2, 3, 5}},
-		{"a slash at the end", "", []string{"match: { path: /a/ }, pool: app", "match: { path: /a }, pool: app", "match: { path: =/a }, pool: app", "match: { path: =/a/ }, pool: app", "match: { path: /a/b/ }, pool: app"}, []int{3, 4, 5}},
-		{"an expression that is a prefix", "", []string{"match: { path: ~^/a/ }, pool: app", "match: { path: /a/b }, pool: app", "match: { path: ~^/a/$ }, pool: app", "match: { path: /a }, pool: app"}, []int{2, 3}},
-		{"an exact path", "", []string{"match: { path: =/a }, pool: app", "match: { path: /a }, pool: app", "match: { path: =/a }, pool: app"}, []int{3}},
-		{"hosts", "", []string{`match: { host: "*.example" }, pool: app`, "match: { host: a.b.example }, pool: app", "match: { host: [a.example, b.test] }, pool: app", `match: { host: "*.a.example" }, pool: app`, "match: { host: example }, pool: app", "pool: app"}, []int{2, 4}},
-		{"wildcards at the end", "", []string{`match: { host: "App.*" }, pool: app`, "match: { host: app.b.example }, pool: app", `match: { host: "app.b.*" }, pool: app`, `match: { host: "*.app.example" }, pool: app`, "match: { host: app }, pool: app"}, []int{2, 3}},
-		{"patterns for hosts", "", []string{`match: { host: ["*.example", "~a.*"] }, pool: app`, `match: { host: "~a.example" }, pool: app`, `match: { host: "~a.example", path: /a }, pool: app`}, []int{3}},
-		{"server names", "", []string{`match: { sni: "*.example" }, pool: app`, "match: { sni: a.example }, pool: app", "match: { sni: [a.example, a.test] }, pool: app", "pool: app"}, []int{2}},
-		{"hosts of several routes", "", []string{"match: { host: a.example }, pool: app", "match: { host: B.example. }, pool: app", "match: { host: [a.example, b.example] }, pool: app"}, []int{3}},
-		{"methods", "", []string{"match: { method: [GET, HEAD] }, pool: app", "match: { method: GET }, pool: app", "match: { method: [GET, POST] }, pool: app", "pool: app"}, []int{2}},
-		{"clients", "", []string{"match: { client: [10.0.0.0/8, 192.0.2.0/24] }, pool: app", "match: { client: 10.1.0.0/16 }, pool: app", "match: { client: 0.0.0.0/0 }, pool: app", "pool: app"}, []int{2}},
-		{"exceptions", "", []string{"match: { not: { method: GET } }, pool: app", "match: { path: /a, not: { method: GET } }, pool: app", "match: { not: { method: POST } }, pool: app", "pool: app"}, []int{2}},
-		{"headers and queries", "", []string{`match: { header: { a: "1" } }, pool: app`, `match: { header: { a: "1", b: "2" } }, pool: app`, `match: { header: { a: "2" } }, pool: app`, `match: { query: { a: "1" } }, pool: app`, `match: { query: { a: "1" }, path: /x }, pool: app`}, []int{2, 5}},
-		{"lists of paths", "", []string{"match: { path: [/a, /b] }, pool: app", "match: { path: [/b/x, =/a] }, pool: app", "match: { path: [/a, /c] }, pool: app", "match: { path: /c/d }, pool: app"}, []int{2, 4}},
-		{"patterns and lists", "", []string{`match: { cookie: { a: [x, "~^y"] } }, pool: app`, "match: { cookie: { a: [x, yz] } }, pool: app", "match: { cookie: { a: [x, z] } }, pool: app", `match: { cookie: { a: "~y" } }, pool: app`, "pool: app"}, []int{2}},
-		{"presence", "", []string{"match: { query: { a: true } }, pool: app", `match: { query: { a: "~x" } }, pool: app`, "match: { query: { a: false } }, pool: app", "match: { query: { a: false, b: c } }, pool: app"}, []int{2, 4}},
-		{"files", "", []string{"match: { client: { file: a } }, pool: app", "match: { client: { file: a }, path: /x }, pool: app", "match: { client: { file: b } }, pool: app", "match: { client: 10.0.0.0/8 }, pool: app"}, []int{2}},
-		{"listeners", "", []string{"match: { listener: web }, pool: app", "match: { listener: tls }, pool: app", "match: { path: /a }, pool: app"}, []int{3}},
-		{"another listener", "", []string{"match: { listener: web }, pool: app", "pool: app", "match: { listener: web, path: /a }, pool: app"}, []int{3}},
-		{"a redirection to https serves one listener", "", []string{"redirect: { scheme: https }", "pool: app", "match: { listener: web }, pool: app"}, []int{3}},
-		{"a proxy in front may have come by https", trusted, []string{"match: { listener: web }, redirect: { scheme: https }", "match: { listener: web }, pool: app"}, nil},
+		{"each way to match all", "", []string{"match: { path: / }, pool: app", "match: { path: ~.* }, pool: app",
+			"match: { path: ~^/ }, pool: app", "match: { host: a.example }, pool: app"}, []int{2, 3, 4}},
+		{"a longer path",
+			"", []string{"match: { path: /a }, pool: app", "match: { path: /a/b }, pool: app", "match: { path: =/a }, pool: app",
+				"match: { path: /ab }, pool: app", "match: { path: ~^/a/.*x }, pool: app",
+				"match: { path: ~^/a }, pool: app"}, []int{2, 3, 5}},
+		{"a slash at the end", "", []string{"match: { path: /a/ }, pool: app", "match: { path: /a }, pool: app",
+			"match: { path: =/a }, pool: app", "match: { path: =/a/ }, pool: app", "match: { path: /a/b/ }, pool: app"}, []int{3, 4, 5}},
+		{"an expression that is a prefix", "", []string{"match: { path: ~^/a/ }, pool: app",
+			"match: { path: /a/b }, pool: app", "match: { path: ~^/a/$ }, pool: app", "match: { path: /a }, pool: app"}, []int{2, 3}},
+		{"an exact path",
+			"", []string{"match: { path: =/a }, pool: app", "match: { path: /a }, pool: app", "match: { path: =/a }, pool: app"}, []int{3}},
+		{"hosts", "", []string{`match: { host: "*.example" }, pool: app`, "match: { host: a.b.example }, pool: app",
+			"match: { host: [a.example, b.test] }, pool: app", `match: { host: "*.a.example" }, pool: app`,
+			"match: { host: example }, pool: app", "pool: app"}, []int{2, 4}},
+		{"wildcards at the end",
+			"", []string{`match: { host: "App.*" }, pool: app`, "match: { host: app.b.example }, pool: app",
+				`match: { host: "app.b.*" }, pool: app`, `match: { host: "*.app.example" }, pool: app`,
+				"match: { host: app }, pool: app"}, []int{2, 3}},
+		{"patterns for hosts", "", []string{`match: { host: ["*.example", "~a.*"] }, pool: app`,
+			`match: { host: "~a.example" }, pool: app`, `match: { host: "~a.example", path: /a }, pool: app`}, []int{3}},
+		{"server names", "", []string{`match: { sni: "*.example" }, pool: app`, "match: { sni: a.example }, pool: app",
+			"match: { sni: [a.example, a.test] }, pool: app", "pool: app"}, []int{2}},
+		{"hosts of several routes", "", []string{"match: { host: a.example }, pool: app",
+			"match: { host: B.example. }, pool: app", "match: { host: [a.example, b.example] }, pool: app"}, []int{3}},
+		{"methods", "", []string{"match: { method: [GET, HEAD] }, pool: app", "match: { method: GET }, pool: app",
+			"match: { method: [GET, POST] }, pool: app", "pool: app"}, []int{2}},
+		{"clients", "", []string{"match: { client: [10.0.0.0/8, 192.0.2.0/24] }, pool: app",
+			"match: { client: 10.1.0.0/16 }, pool: app", "match: { client: 0.0.0.0/0 }, pool: app", "pool: app"}, []int{2}},
+		{"exceptions", "", []string{"match: { not: { method: GET } }, pool: app",
+			"match: { path: /a, not: { method: GET } }, pool: app", "match: { not: { method: POST } }, pool: app", "pool: app"}, []int{2}},
+		{"headers and queries",
+			"", []string{`match: { header: { a: "1" } }, pool: app`, `match: { header: { a: "1", b: "2" } }, pool: app`,
+				`match: { header: { a: "2" } }, pool: app`, `match: { query: { a: "1" } }, pool: app`,
+				`match: { query: { a: "1" }, path: /x }, pool: app`}, []int{2, 5}},
+		{"lists of paths", "", []string{"match: { path: [/a, /b] }, pool: app", "match: { path: [/b/x, =/a] }, pool: app",
+			"match: { path: [/a, /c] }, pool: app", "match: { path: /c/d }, pool: app"}, []int{2, 4}},
+		{"patterns and lists", "",
+			[]string{`match: { cookie: { a: [x, "~^y"] } }, pool: app`, "match: { cookie: { a: [x, yz] } }, pool: app",
+				"match: { cookie: { a: [x, z] } }, pool: app", `match: { cookie: { a: "~y" } }, pool: app`, "pool: app"}, []int{2}},
+		{"presence", "", []string{"match: { query: { a: true } }, pool: app", `match: { query: { a: "~x" } }, pool: app`,
+			"match: { query: { a: false } }, pool: app", "match: { query: { a: false, b: c } }, pool: app"}, []int{2, 4}},
+		{"files", "", []string{"match: { client: { file: a } }, pool: app", "match: { client: { file: a }, path: /x }, pool: app",
+			"match: { client: { file: b } }, pool: app", "match: { client: 10.0.0.0/8 }, pool: app"}, []int{2}},
+		{"listeners", "",
+			[]string{"match: { listener: web }, pool: app", "match: { listener: tls }, pool: app",
+				"match: { path: /a }, pool: app"}, []int{3}},
+		{"another listener", "",
+			[]string{"match: { listener: web }, pool: app", "pool: app", "match: { listener: web, path: /a }, pool: app"}, []int{3}},
+		{"a redirection to https serves one listener", "",
+			[]string{"redirect: { scheme: https }", "pool: app", "match: { listener: web }, pool: app"}, []int{3}},
+		{"a proxy in front may have come by https", trusted,
+			[]string{"match: { listener: web }, redirect: { scheme: https }", "match: { listener: web }, pool: app"}, nil},
 		{"a redirection to a host does not redirect that host", "", []string{"redirect: { host: www.example }", "pool: app"}, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var notes Errors
-			document := c.settings + "listeners: { web: { bind: \":80\" }, tls: { bind: \":443\", protocol: https, tls: { certificates: { cert: a, key: b } } } }\npools: { app: { backends: [] } }\nroutes:\n"
+			document := c.settings +
+				"listeners: { web: { bind: \":80\" }, tls: { bind: \":443\", protocol: https, tls: { certificates: { cert: a, key: b } } } }\npools: { app: { backends: [] } }\nroutes:\n"
 			first := strings.Count(document, "\n")
 			for _, r := range c.routes {
 				document += "- { " + r + " }\n"
@@ -116,7 +148,8 @@ func TestSeveralKeysInTheNotOfAForwardingRouteAreNoted(t *testing.T) {
 		"match: { not: { path: /a, method: PUT } }, respond: { status: 403 }": 0,
 	} {
 		var notes Errors
-		document := "listeners: { web: { bind: \":80\" } }\npools: { app: { backends: 10.0.0.1:80 } }\nroutes: [{ " + route + " }, pool: app]"
+		document := "listeners: { web: { bind: \":80\" } }\npools: { app: { backends: 10.0.0.1:80 } }\nroutes: [{ " +
+			route + " }, pool: app]"
 		if _, err := Parse([]byte(document), Options{Host: testHost, Notes: &notes}); err != nil || len(notes) != want {
 			t.Errorf("%s: want %d notes, got %v, %v", route, want, notes, err)
 		}

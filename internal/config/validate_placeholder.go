@@ -119,9 +119,11 @@ func (v *validator) serverName(p *Pool) {
 	switch {
 	case p.TLS == nil:
 	case p.TLS.NamedByHost() && p.Connections.MinIdle > 0:
-		v.errorf(&p.Connections.MinIdle, CodeServerName, "leave min_idle out", "each connection of pool %q belongs to one host; the proxy cannot open it in advance", p.Name)
+		v.errorf(&p.Connections.MinIdle, CodeServerName, "leave min_idle out",
+			"each connection of pool %q belongs to one host; the proxy cannot open it in advance", p.Name)
 	case !p.TLS.NamedByHost() && strings.ContainsAny(p.TLS.ServerName, "{}$"):
-		v.errorf(&p.TLS.ServerName, CodeServerName, `write a name, or "{host}" alone for the host of each request`, "%q is not a valid server name", p.TLS.ServerName)
+		v.errorf(&p.TLS.ServerName, CodeServerName, `write a name, or "{host}" alone for the host of each request`,
+			"%q is not a valid server name", p.TLS.ServerName)
 	}
 }
 

@@ -60,9 +60,11 @@ func (v *validator) respondFile(r *Respond) {
 	switch {
 	case !v.has(&r.File):
 	case r.File == "" || strings.HasSuffix(r.File, "/") || placeholder.IsIn(r.File):
-		v.errorf(&r.File, CodeRouteAnswer, "for a folder, write files: /FOLDER in place of respond", "%q is not the name of one file", r.File)
+		v.errorf(&r.File, CodeRouteAnswer, "for a folder, write files: /FOLDER in place of respond",
+			"%q is not the name of one file", r.File)
 	case r.FileType() == "" && !r.hasType():
-		v.errorf(&r.File, CodeRouteAnswer, "add headers: { content-type: TYPE }", "the extension of %q does not determine a content type", r.File)
+		v.errorf(&r.File, CodeRouteAnswer, "add headers: { content-type: TYPE }",
+			"the extension of %q does not determine a content type", r.File)
 	default:
 		r.named = new(v.fileAt(r.File, &r.File))
 	}

@@ -68,7 +68,8 @@ func (v *validator) retry(r *Route) {
 		v.errorf(at, CodeRetry, "set at least two attempts", "a response with this status would not be retried")
 	}
 	if at := &r.Timeout.Attempt; v.has(at) && (r.Retry.Attempts < 2 || !slices.Contains(r.Retry.On, "timeout")) {
-		v.errorf(at, CodeRetry, "set at least two attempts, and add timeout to retry.on", "an attempt that exceeds this timeout would not be retried")
+		v.errorf(at, CodeRetry, "set at least two attempts, and add timeout to retry.on",
+			"an attempt that exceeds this timeout would not be retried")
 	}
 }
 
@@ -77,7 +78,8 @@ func (v *validator) action(r *Route) {
 	switch n := count(v.has(&r.Pool), v.has(&r.Split), v.has(&r.Redirect), v.has(&r.Respond), v.has(&r.Files)); n {
 	case 1:
 		if at := slices.IndexFunc(r.Filters, picks); at >= 0 && (r.Redirect != nil || r.Respond != nil) {
-			v.errorNode(r.Filters[at].place, CodeRouteAction, "reject requests in a Request phase", "this route needs no backend, so %s would never pick one", r.Filters[at].Name)
+			v.errorNode(r.Filters[at].place, CodeRouteAction, "reject requests in a Request phase",
+				"this route needs no backend, so %s would never pick one", r.Filters[at].Name)
 		}
 	case 0:
 		if slices.ContainsFunc(r.Filters, mayPick) {
@@ -97,7 +99,8 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 		v.filterConditions(f)
 		conditional += count(f.IsConditional())
 		if f.IsConditional() && conditional == MaxConditional+1 {
-			v.errorNode(f.place, CodeRange, "divide the requests among several routes", "at most %d filters of a list can have conditions", MaxConditional)
+			v.errorNode(f.place, CodeRange, "divide the requests among several routes",
+				"at most %d filters of a list can have conditions", MaxConditional)
 		}
 	}
 	if v.options.Filters == nil {
@@ -113,7 +116,8 @@ func (v *validator) filters(filters []FilterSpec, paths []string) {
 // MaxConditional bounds the number of filters with conditions on one listener, and on one route.
 const MaxConditional = 32
 
-const pickBeforeCacheHint = "if it picks only by the URL and the cache's key, move it after the cache and set Cacheable; otherwise remove the cache"
+const pickBeforeCacheHint = "if it picks only by the URL and the cache's key, move it after the cache and set Cacheable; " +
+	"otherwise remove the cache"
 
 // filterOrder requires that clients pass every filter that can reject them before the cache
 // responds.
@@ -132,7 +136,8 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
 				"clients would get stored responses without passing %s", f.Name)
 		case f.role.Has(MayGuard):
-			v.errorNode(f.place, CodeFilterOrder, "move it before "+filters[cache].Name+", or set Cacheable in its l7.Filter if it treats all clients alike",
+			v.errorNode(f.place, CodeFilterOrder, "move it before "+filters[cache].Name+
+				", or set Cacheable in its l7.Filter if it treats all clients alike",
 				"clients would get stored responses without passing %s", f.Name)
 		case f.role.Has(PerRequest):
 			v.errorNode(f.place, CodeFilterOrder, "move "+f.Name+" before "+filters[cache].Name,
@@ -152,7 +157,8 @@ func (v *validator) filter(f *FilterSpec) {
 	}
 	check, known := v.options.Filters[f.Name]
 	if !known {
-		v.errorNode(f.place, CodeFilterUnknown, hintForValue("filter", f.Name, nearest(f.Name, keys(v.options.Filters))), "no filter %q", f.Name)
+		v.errorNode(f.place, CodeFilterUnknown, hintForValue("filter", f.Name, nearest(f.Name, keys(v.options.Filters))),
+			"no filter %q", f.Name)
 		return
 	}
 	used := &uses{path: "filters." + f.Name}
@@ -185,7 +191,8 @@ func (v *validator) sharedStates() {
 		case !known:
 			first[key] = s.terms
 		case terms != s.terms:
-			v.errorNode(s.at, CodeFilter, "write the same here, or choose another name", "an earlier %s with the name %q has { %s }", f.Name, s.name, terms)
+			v.errorNode(s.at, CodeFilter, "write the same here, or choose another name",
+				"an earlier %s with the name %q has { %s }", f.Name, s.name, terms)
 		}
 	}
 }
@@ -245,7 +252,8 @@ func (v *validator) redirect(r *Redirect, paths []string) {
 	r.PathTemplate = v.template(&r.Path, placeholder.Target, CodeRouteAnswer, placeholder.Groups(paths))
 	if r.PathTemplate != nil {
 		if hint := LocationHint(r.PathTemplate.Sample()); hint != "" {
-			v.errorf(&r.Path, CodeRouteAnswer, hintForValue("routes.*.redirect.path", r.Path, hint), "%q is not a path to redirect to", r.Path)
+			v.errorf(&r.Path, CodeRouteAnswer, hintForValue("routes.*.redirect.path", r.Path, hint),
+				"%q is not a path to redirect to", r.Path)
 		}
 	}
 	if r.HostTemplate != nil && (r.Host == "" || strings.ContainsAny(r.Host, "/ \t@?#") || !validField(r.Host)) {

@@ -50,7 +50,8 @@ func TestEveryRuleHasABadFile(t *testing.T) {
 // elsewhere are rules that no document of a daemon meets: what says so is
 // their test.
 var elsewhere = []string{
-	"file %q was not read",                                                   // a fault of lbd: the supervisor sends what Config.Files lists
+	// a fault of lbd: the supervisor sends what Config.Files lists
+	"file %q was not read",
 	"the document has more than %d YAML tokens",                              // TestLargeDocumentsEndSoon: half a million lines
 	"%s holds no valid keys: %v",                                             // of cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
 	"holds an encrypted key",                                                 // TestErrorsAboutPEMFilesNameTheCause
@@ -59,10 +60,11 @@ var elsewhere = []string{
 	"cannot include %s: %s",                                                  // TestErrorsNameTheIncludedFile
 	"all files together have more than %d routes",                            // the same
 	"backend %q has a host name, which a source cannot list",                 // TestAFileOfBackendsReadsAsAPoolDoes
-	"the file lists nothing",                                                 // of a pool that discovers from a file (discover/file_test.go)
-	"a key or value has more than %d bytes",                                  // TestAListOfBackendsHasShortWordsAndLittleDepth
-	"the list has more than %d backends",                                     // the same
-	"values are nested too deeply for a list of backends",                    // the same
+	// of a pool that discovers from a file (discover/file_test.go)
+	"the file lists nothing",
+	"a key or value has more than %d bytes",               // TestAListOfBackendsHasShortWordsAndLittleDepth
+	"the list has more than %d backends",                  // the same
+	"values are nested too deeply for a list of backends", // the same
 }
 
 // allRules reads the source: a rule is a code with the message that follows it.
@@ -101,7 +103,8 @@ func allRules(t *testing.T) []rule {
 				}
 				rest := siblings(n)[i+1:]
 				if c, ok := n.(*ast.CallExpr); ok && len(rest) > 1 {
-					if s, ok := c.Fun.(*ast.SelectorExpr); ok && (s.Sel.Name == "errorf" || s.Sel.Name == "refuse" || s.Sel.Name == "report" || s.Sel.Name == "errorNode" && isWord(rest[1])) {
+					if s, ok := c.Fun.(*ast.SelectorExpr); ok && (s.Sel.Name == "errorf" || s.Sel.Name == "refuse" ||
+						s.Sel.Name == "report" || s.Sel.Name == "errorNode" && isWord(rest[1])) {
 						if s.Sel.Name != "errorNode" || len(c.Args) > 4 {
 							rest = rest[1:] // the hint comes first
 						}
@@ -109,7 +112,8 @@ func allRules(t *testing.T) []rule {
 				}
 				for _, e := range rest[:min(1, len(rest))] {
 					if m := pattern(e); m != "" {
-						all = append(all, rule{fmt.Sprint(set.Position(e.Pos())), codes[id.Name], regexp.MustCompile(codes[id.Name] + " .*" + m)})
+						all = append(all,
+							rule{fmt.Sprint(set.Position(e.Pos())), codes[id.Name], regexp.MustCompile(codes[id.Name] + " .*" + m)})
 					}
 				}
 			}

@@ -35,14 +35,17 @@ func (v *validator) service(s *Service) {
 	switch {
 	case s.IdleTimeout == 0 || s.IsNAT():
 	case s.Transport() == lb.TCP:
-		v.errorf(&s.IdleTimeout, CodeServiceNAT, "remove it, or set forward to nat", "idle_timeout has no effect on service %q, because its backends decide when a connection ends", s.Name)
+		v.errorf(&s.IdleTimeout, CodeServiceNAT, "remove it, or set forward to nat",
+			"idle_timeout has no effect on service %q, because its backends decide when a connection ends", s.Name)
 	case s.Affinity != "":
-		v.errorf(&s.IdleTimeout, CodeServiceNAT, "write affinity_timeout", "idle_timeout has no effect on service %q, because its sessions follow their client", s.Name)
+		v.errorf(&s.IdleTimeout, CodeServiceNAT, "write affinity_timeout",
+			"idle_timeout has no effect on service %q, because its sessions follow their client", s.Name)
 	case s.IdleTimeout > 18*time.Hour:
 		v.errorf(&s.IdleTimeout, CodeServiceNAT, "write at most 18h", "idle_timeout of service %q is too long for the flow table", s.Name)
 	}
 	if s.Affinity == "" && v.has(&s.AffinityTimeout) {
-		v.errorf(&s.AffinityTimeout, CodeServicePool, "remove it, or write affinity: client", "affinity_timeout has no effect on service %q", s.Name)
+		v.errorf(&s.AffinityTimeout, CodeServicePool, "remove it, or write affinity: client",
+			"affinity_timeout has no effect on service %q", s.Name)
 	}
 	v.poolExists(&s.Pool, s.Pool, "service")
 	a := s.Bind.Addr()
@@ -52,9 +55,11 @@ func (v *validator) service(s *Service) {
 		v.errorf(&s.Bind, CodeServiceBind, "give it an address of its own, which the network routes to this node",
 			"service %q cannot be at %s: its packets are forwarded to backends, which must have the same address", s.Name, a)
 	case v.config.Fastpath.Mode == lb.FastpathOff:
-		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.mode to auto", "service %q needs the fast path, and fastpath.mode is off", s.Name)
+		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.mode to auto",
+			"service %q needs the fast path, and fastpath.mode is off", s.Name)
 	case len(v.config.Fastpath.Interfaces) == 0:
-		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.interfaces", "service %q needs an interface with XDP, and fastpath.interfaces is empty", s.Name)
+		v.errorf(&s.Name, CodeServiceFastpath, "set fastpath.interfaces",
+			"service %q needs an interface with XDP, and fastpath.interfaces is empty", s.Name)
 	}
 	if p := v.poolOf[s.Pool]; p != nil {
 		v.serviceBackends(s, p)
@@ -131,7 +136,8 @@ func (v *validator) servicePools() {
 		handled[p.Name] = true
 		v.needsAll = v.needsAll || v.isShared(p) // the errors need the positions of its keys
 		for _, k := range v.proxyKeys(p) {
-			v.errorf(k.at, CodeServicePool, k.hint, "%s has no effect in pool %q: service %q forwards packets by a hash", k.name, p.Name, s.Name)
+			v.errorf(k.at, CodeServicePool, k.hint, "%s has no effect in pool %q: service %q forwards packets by a hash",
+				k.name, p.Name, s.Name)
 		}
 	}
 }

@@ -25,7 +25,8 @@ func (v *validator) noteShadowed() {
 			}
 		}
 		if by != nil {
-			v.noteIn(r, wholeRoute, "write it before that one", "this route gets no request: the route on line %s already matches all of them", LineIn(by.File, by.Line))
+			v.noteIn(r, wholeRoute, "write it before that one",
+				"this route gets no request: the route on line %s already matches all of them", LineIn(by.File, by.Line))
 		}
 		for _, path := range r.Match.Paths() {
 			for _, host := range hostsOf(r) {
@@ -85,8 +86,10 @@ func routeKeys(names, prefixes []string) func(yield func(routeKey) bool) {
 // already established this for host and path.
 func (v *validator) covers(one, other *Route, l *Listener) bool {
 	a, b := &one.Match, &other.Match
-	methods := len(a.Method) == 0 || len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
-	clients := len(a.Client) == 0 || len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(n Network) bool { return !n.isWithin(a.Client) })
+	methods := len(a.Method) == 0 ||
+		len(b.Method) > 0 && !slices.ContainsFunc(b.Method, func(m string) bool { return !slices.Contains(a.Method, m) })
+	clients := len(a.Client) == 0 ||
+		len(b.Client) > 0 && !slices.ContainsFunc(b.Client, func(n Network) bool { return !n.isWithin(a.Client) })
 	excludes := slices.ContainsFunc(a.Not, func(not Conditions) bool {
 		return !slices.ContainsFunc(b.Not, func(other Conditions) bool { return reflect.DeepEqual(not, other) })
 	})

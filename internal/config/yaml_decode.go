@@ -164,7 +164,8 @@ func (d *decoder) scalar(n ast.Node, v reflect.Value, f field, read reader) {
 		return
 	}
 	if name := hintForVariable(d.path, text); name != "" {
-		d.errorf(n, CodeText, hintForValue("variable", name, ""), "%s: %s is a variable from another proxy, and is not expanded here", f.title(), name)
+		d.errorf(n, CodeText, hintForValue("variable", name, ""),
+			"%s: %s is a variable from another proxy, and is not expanded here", f.title(), name)
 	}
 }
 

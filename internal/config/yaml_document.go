@@ -113,7 +113,8 @@ func (d *document) setRoot(tree *ast.File) *Error {
 			return d.errorNode(doc.Body, CodeYAML, "YAML directives are not supported", "remove the line")
 		}
 		if d.root != nil {
-			return d.errorNode(doc.Body, CodeDocuments, "a second YAML document begins here; a file may hold only one", "remove the --- line")
+			return d.errorNode(doc.Body, CodeDocuments, "a second YAML document begins here; a file may hold only one",
+				"remove the --- line")
 		}
 		d.root = doc.Body
 	}

@@ -58,8 +58,10 @@ func newExpander(file string, text []byte, lookup func(string) (string, bool), o
 const openMark = "\ue000"
 
 var (
-	mark       = strings.NewReplacer("{", openMark, "}", "\ue001", ":", "\ue002", ",", "\ue003", "[", "\ue004", "]", "\ue005", "#", "\ue006")
-	unmark     = strings.NewReplacer(openMark, "{", "\ue001", "}", "\ue002", ":", "\ue003", ",", "\ue004", "[", "\ue005", "]", "\ue006", "#")
+	mark = strings.NewReplacer("{", openMark,
+		"}", "\ue001", ":", "\ue002", ",", "\ue003", "[", "\ue004", "]", "\ue005", "#", "\ue006")
+	unmark = strings.NewReplacer(openMark,
+		"{", "\ue001", "}", "\ue002", ":", "\ue003", ",", "\ue004", "[", "\ue005", "]", "\ue006", "#")
 	bracedName = regexp.MustCompile(`\$\{\w*(?::-[^{}\n]*|[^{}\n,\]]*)\}`)
 )
 

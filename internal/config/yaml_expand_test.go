@@ -11,7 +11,8 @@ func TestVariablesReplaceTextInValues(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"a: 1\r\nb: $HOME\n", "a: 1\r\nb: $HOME\n"},
 		{"a: ${PORT} # ${NOT_SET}\nb: x\n", "a: 8080 # ${NOT_SET}\nb: x\n"},
-		{`a: ["${HOST}:${PORT}", '${PORT}', ${TRUE}, ${HOST}:1, é${PORT}, ${PORT}]`, `a: ["10.0.0.1:8080", "8080", true, "10.0.0.1:1", "é8080", 8080]`},
+		{`a: ["${HOST}:${PORT}", '${PORT}', ${TRUE}, ${HOST}:1, é${PORT}, ${PORT}]`,
+			`a: ["10.0.0.1:8080", "8080", true, "10.0.0.1:1", "é8080", 8080]`},
 		{"a: {b: ${ODD}, c: '${ODD}', d: ${EMPTY}}", `a: {b: "a: \"b\" # {c}\nd", c: "a: \"b\" # {c}\nd", d: ""}`},
 		{`a: "$${PORT} \" ${PORT}"`, `a: "${PORT} \" 8080"`},
 		{"a: |\n  ${PORT}\nb: ${PORT}", "a: |\n  ${PORT}\nb: 8080"},

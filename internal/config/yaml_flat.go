@@ -23,7 +23,8 @@ func (d *document) checkFlat(tokens token.Tokens) *Error {
 	dashColumn, entries := 0, 0
 	for _, t := range tokens {
 		if len(t.Value) > maxFlatWord && t.Type != token.CommentType {
-			return d.errorAt(t.Position.Line, t.Position.Column, 1, CodeTooLarge, fmt.Sprintf("a key or value has more than %d bytes", maxFlatWord), "")
+			return d.errorAt(t.Position.Line, t.Position.Column, 1, CodeTooLarge,
+				fmt.Sprintf("a key or value has more than %d bytes", maxFlatWord), "")
 		}
 		if t.Type == token.SequenceEntryType || t.Type == token.CollectEntryType {
 			entries++
@@ -35,8 +36,10 @@ func (d *document) checkFlat(tokens token.Tokens) *Error {
 			dashColumn = t.Position.Column
 		}
 		innerList := t.Type == token.SequenceEntryType && t.Position.Column != dashColumn
-		if nested.tooDeep(t) || innerList || t.Type == token.MappingKeyType || nested.flow > maxFlatDepth || len(nested.blocks) > maxFlatDepth {
-			return d.errorToken(t, CodeTooDeep, "values are nested too deeply for a list of backends", "list addresses, or mappings with the key address")
+		if nested.tooDeep(t) || innerList || t.Type == token.MappingKeyType || nested.flow > maxFlatDepth ||
+			len(nested.blocks) > maxFlatDepth {
+			return d.errorToken(t, CodeTooDeep, "values are nested too deeply for a list of backends",
+				"list addresses, or mappings with the key address")
 		}
 	}
 	return nil

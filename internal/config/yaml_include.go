@@ -63,7 +63,8 @@ func (in *includer) include(place ast.Node, pattern string) {
 	}
 	files, err := matchingFiles(pattern)
 	if err != nil {
-		in.errorf(place, CodeInclude, "the directory must exist, and only the name of the file can have wildcards", "cannot include %s: %s", pattern, plainCause(err))
+		in.errorf(place, CodeInclude, "the directory must exist, and only the name of the file can have wildcards",
+			"cannot include %s: %s", pattern, plainCause(err))
 	}
 	for _, file := range files {
 		if !in.isNew(file) {

@@ -69,7 +69,8 @@ func (p *parse) readFiles(files []part, choose func(key string) section) {
 			return mainOnly
 		})
 		p.routeFiles = append(p.routeFiles, routeFile{name: f.file, decoded: more.Routes, list: list})
-		c.Listeners, c.Pools, c.Services = extend(c.Listeners, more.Listeners), extend(c.Pools, more.Pools), extend(c.Services, more.Services)
+		c.Listeners, c.Pools, c.Services = extend(c.Listeners, more.Listeners), extend(c.Pools,
+			more.Pools), extend(c.Services, more.Services)
 	}
 	p.routeFiles = append(p.routeFiles, routeFile{name: "", decoded: c.Routes, list: main})
 	v := &validator{parse: p}

@@ -146,7 +146,8 @@ func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
 	}
 	list, ok := d.find("routes").(*ast.SequenceNode)
 	if !ok || len(list.Values) != to-from || len(d.anchors) > 0 || len(d.root.(*ast.MappingNode).Values) != keys {
-		return nil, nil, d.syntaxError(fmt.Errorf("a route at or shortly after line %d has a line that is indented less than its dash", line))
+		return nil, nil,
+			d.syntaxError(fmt.Errorf("a route at or shortly after line %d has a line that is indented less than its dash", line))
 	}
 	for t := firstToken(d.root); t != nil; {
 		next := t.Next

@@ -27,7 +27,8 @@ func TestCheckSecretsAreMaskedInEveryStyle(t *testing.T) {
 		"\n      tcp: true\n      send: >-\n        AUTH\n        5ec2e7",
 	} {
 		main := head + pool + check + tail
-		for _, text := range []string{main, strings.ReplaceAll(main, "\n", "\r\n"), head + partPrefix + "\"b.yaml\"\npools:\n" + pool + check + tail} {
+		for _, text := range []string{main, strings.ReplaceAll(main, "\n", "\r\n"), head + partPrefix +
+			"\"b.yaml\"\npools:\n" + pool + check + tail} {
 			if _, err := Parse([]byte(text), Options{}); err != nil {
 				t.Fatalf("%v\n%s", err, text)
 			}
@@ -35,7 +36,8 @@ func TestCheckSecretsAreMaskedInEveryStyle(t *testing.T) {
 			if err == nil {
 				_, err = Parse(masked, Options{})
 			}
-			if got := string(masked); err != nil || strings.Contains(got, "5ec2e7") || strings.Count(got, "\n") != strings.Count(text, "\n") {
+			if got := string(masked); err != nil || strings.Contains(got, "5ec2e7") ||
+				strings.Count(got, "\n") != strings.Count(text, "\n") {
 				t.Errorf("%q: %v\n%q", check, err, got)
 				break
 			}

@@ -40,7 +40,8 @@ func (n Node) String() string {
 		return "[" + strings.Join(parts, ", ") + "]"
 	}
 	text, _ := scalarText(node)
-	if kindOf(node) == "text" && (slices.Contains([]string{"", "true", "false", "null"}, text) || slices.ContainsFunc([]rune(text), func(r rune) bool { return strings.ContainsRune(" :#,[]{}\"'\n\t", r) })) {
+	if kindOf(node) == "text" && (slices.Contains([]string{"", "true", "false", "null"}, text) ||
+		slices.ContainsFunc([]rune(text), func(r rune) bool { return strings.ContainsRune(" :#,[]{}\"'\n\t", r) })) {
 		return strconv.Quote(text)
 	}
 	return text

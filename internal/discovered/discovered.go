@@ -46,7 +46,8 @@ type decodedLine struct {
 }
 
 // Merge returns a copy of c with the discovered backends of each pool, by pool name. If the
-// document also lists a backend, the document's settings apply. The addresses of a host name replace its entry. An unchanged pool is the same
+// document also lists a backend, the document's settings apply. The addresses of a host name replace its
+// entry. An unchanged pool is the same
 // pointer as before, by which health checks and workers recognize it.
 func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *config.Config {
 	last := f.merged

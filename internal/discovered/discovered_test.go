@@ -20,7 +20,8 @@ pools:
 	}
 	var cache Cache
 	text := cache.Encode(map[string][]config.Backend{
-		"app":   {{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 1, Backup: true}, {Address: "10.0.0.2:80", Weight: 2}},
+		"app": {{Address: "10.0.0.1:80", Weight: 1}, {Address: "10.0.0.2:80", Weight: 1, Backup: true},
+			{Address: "10.0.0.2:80", Weight: 2}},
 		"plain": {{Address: "10.0.0.3:80", Weight: 1}},
 		"gone":  {{Address: "10.0.0.4:80", Weight: 1}},
 	})
@@ -54,7 +55,9 @@ func TestOnlyAPoolWithOtherBackendsIsReplaced(t *testing.T) {
 	}
 	var supervisor, worker Cache
 	send := func(weight int) *config.Config {
-		found, err := worker.Decode(supervisor.Encode(map[string][]config.Backend{"a": {{Address: "unix:/}\n,"}}, "b": {{Address: "10.0.0.2:80", Weight: weight}}}))
+		found, err := worker.Decode(supervisor.Encode(map[string][]config.Backend{
+			"a": {{Address: "unix:/}\n,"}}, "b": {{Address: "10.0.0.2:80", Weight: weight}},
+		}))
 		if err != nil {
 			t.Fatal(err)
 		}

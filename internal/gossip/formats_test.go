@@ -22,7 +22,9 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 
 func encoding(name string, s Spec) golden.Format {
 	want := Hashes{1, 1 << 63}
-	return golden.Format{Name: name, Write: func(*testing.T) []byte { return golden.Must(s.encode(want)) }, Read: func(t *testing.T, text []byte) {
+	return golden.Format{Name: name, Write: func(*testing.T) []byte { return golden.Must(s.encode(want)) }, Read: func(
+		t *testing.T, text []byte,
+	) {
 		var got Hashes
 		if err := s.decode(text, &got); err != nil || !slices.Equal(got, want) {
 			t.Errorf("got %v, %v, want %v", got, err, want)

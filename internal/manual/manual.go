@@ -28,7 +28,8 @@ type Section struct {
 // Roff returns the man page of a command line.
 func Roff(root *cobra.Command, a About) []byte {
 	var b strings.Builder
-	fmt.Fprintf(&b, ".\\\" Made from the commands: UPDATE=1 go test ./daemon ./cmd/lbctl -run Manual\n.TH %s %s \"\" Cirque \"Cirque's manual\"\n",
+	fmt.Fprintf(&b,
+		".\\\" Made from the commands: UPDATE=1 go test ./daemon ./cmd/lbctl -run Manual\n.TH %s %s \"\" Cirque \"Cirque's manual\"\n",
 		strings.ToUpper(a.Name), a.Section)
 	fmt.Fprintf(&b, ".SH NAME\n%s \\- %s\n", a.Name, text(root.Short))
 	fmt.Fprintf(&b, ".SH SYNOPSIS\n.B %s\n.I command\n[\\fIflags\\fR]\n", a.Name)
@@ -61,7 +62,8 @@ func Roff(root *cobra.Command, a About) []byte {
 // Markdown returns the manual as a page of the documentation.
 func Markdown(root *cobra.Command, a About) []byte {
 	var b strings.Builder
-	fmt.Fprintf(&b, "# %s\n\n<!-- Made from the commands: UPDATE=1 go test ./daemon ./cmd/lbctl -run Manual -->\n\n%s.\n", a.Name, root.Short)
+	fmt.Fprintf(&b, "# %s\n\n<!-- Made from the commands: UPDATE=1 go test ./daemon ./cmd/lbctl -run Manual -->\n\n%s.\n",
+		a.Name, root.Short)
 	if root.Long != "" {
 		b.WriteString("\n" + root.Long + "\n")
 	}

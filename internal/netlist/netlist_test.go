@@ -37,7 +37,8 @@ func TestAListContainsTheAddressesOfItsNetworks(t *testing.T) {
 }
 
 func TestListsLoadAsTheyArePublished(t *testing.T) {
-	for _, text := range []string{"; a list\n192.0.2.0/24 ; SBL1\n", "192.0.2.0/24\t7\r\n", "192.0.2.7/24", "\ufeff192.0.2.0/24,DE,0.5", "192.0.2.0/24 # 10.0.0.1"} {
+	for _, text := range []string{"; a list\n192.0.2.0/24 ; SBL1\n", "192.0.2.0/24\t7\r\n", "192.0.2.7/24",
+		"\ufeff192.0.2.0/24,DE,0.5", "192.0.2.0/24 # 10.0.0.1"} {
 		if l, err := Parse([]byte(text)); err != nil || !slices.Equal(l, List{netip.MustParsePrefix("192.0.2.0/24")}) {
 			t.Errorf("%q: got %v, %v", text, l, err)
 		}
@@ -49,7 +50,8 @@ func TestParseTakesAddressesAndNamesWrongLines(t *testing.T) {
 	if err != nil || !l.Contains(netip.MustParseAddr("192.0.2.1")) || !l.Contains(netip.MustParseAddr("10.1.2.3")) {
 		t.Errorf("got %v, %v", l, err)
 	}
-	for text, want := range map[string]string{"\noffice": "line 2 is not an address", "<html>": "line 1 is not", "::ffff:10.0.0.1/8": "line 1 is not",
+	for text, want := range map[string]string{"\noffice": "line 2 is not an address", "<html>": "line 1 is not",
+		"::ffff:10.0.0.1/8":  "line 1 is not",
 		"10.0.0.0 255.0.0.0": "two addresses", "10.0.0.1 - 10.0.0.9": "two addresses"} {
 		if _, err := Parse([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)

@@ -93,10 +93,12 @@ func checkOwner(path string, info fs.FileInfo) error {
 	case !ok:
 		return fmt.Errorf("%s: its owner is unknown", path)
 	case s.Uid != 0 && int(s.Uid) != os.Geteuid():
-		return fmt.Errorf("%s belongs to uid %d, which can replace the program; run: chown %d %s", path, s.Uid, os.Geteuid(), strconv.Quote(path))
+		return fmt.Errorf("%s belongs to uid %d, which can replace the program; run: chown %d %s",
+			path, s.Uid, os.Geteuid(), strconv.Quote(path))
 	case info.Mode().Type() == fs.ModeSymlink: // a link has no mode of its own
 	case info.Mode().Perm()&0o022 != 0 && !(info.IsDir() && info.Mode()&fs.ModeSticky != 0):
-		return fmt.Errorf("other users can write to %s (mode %#o) and so replace the program; run: chmod go-w %s", path, info.Mode().Perm(), strconv.Quote(path))
+		return fmt.Errorf("other users can write to %s (mode %#o) and so replace the program; run: chmod go-w %s",
+			path, info.Mode().Perm(), strconv.Quote(path))
 	}
 	return nil
 }

@@ -22,11 +22,14 @@ func TestOnlyProgramsThatOthersCannotChangeAreExecuted(t *testing.T) {
 	}{
 		{"a program of ours", "bin/lbd", func(func(string) string) error { return nil }, ""},
 		{"through a link of ours", "link", func(at func(string) string) error { return os.Symlink("bin/../bin/lbd", at("link")) }, ""},
-		{"of another user", "bin/lbd", func(at func(string) string) error { return os.Chown(at("bin/lbd"), other, 0) }, "bin/lbd belongs to uid 4711"},
+		{"of another user", "bin/lbd", func(at func(string) string) error { return os.Chown(at("bin/lbd"), other, 0) },
+			"bin/lbd belongs to uid 4711"},
 		{"that its group can write", "bin/lbd", func(at func(string) string) error { return os.Chmod(at("bin/lbd"), 0o775) }, "chmod go-w"},
 		{"that all users can write", "bin/lbd", func(at func(string) string) error { return os.Chmod(at("bin/lbd"), 0o757) }, "chmod go-w"},
-		{"in a directory of another user", "bin/lbd", func(at func(string) string) error { return os.Chown(at("bin"), other, 0) }, "bin belongs to uid 4711"},
-		{"in a directory that a group can write", "bin/lbd", func(at func(string) string) error { return os.Chmod(at("bin"), 0o775) }, "chmod go-w"},
+		{"in a directory of another user", "bin/lbd",
+			func(at func(string) string) error { return os.Chown(at("bin"), other, 0) }, "bin belongs to uid 4711"},
+		{"in a directory that a group can write", "bin/lbd",
+			func(at func(string) string) error { return os.Chmod(at("bin"), 0o775) }, "chmod go-w"},
 		{"below such a directory", "bin/lbd", func(at func(string) string) error { return os.Chmod(at("."), 0o777) }, "chmod go-w"},
 		{"in a sticky directory", "bin/lbd", func(at func(string) string) error { return os.Chmod(at("bin"), 0o777|os.ModeSticky) }, ""},
 		{"through another user's link in a sticky directory", "sticky/link", func(at func(string) string) error {
@@ -55,7 +58,8 @@ func TestOnlyProgramsThatOthersCannotChangeAreExecuted(t *testing.T) {
 			}
 			return err
 		}, "theirs belongs to uid 4711"},
-		{"through links in a circle", "link", func(at func(string) string) error { return os.Symlink("link", at("link")) }, "too many symbolic links"},
+		{"through links in a circle", "link", func(at func(string) string) error { return os.Symlink("link", at("link")) },
+			"too many symbolic links"},
 		{"a directory", "bin", func(func(string) string) error { return nil }, "not an executable file"},
 		{"no file", "bin/none", func(func(string) string) error { return nil }, "no such file"},
 	} {

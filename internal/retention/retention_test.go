@@ -61,14 +61,16 @@ func TestAnEpochIsKeptWhileAMemberNeedsIt(t *testing.T) {
 		gone   string
 		kept   bool
 	}{
-		"it has no connection":         {holder: func(n node) { n.publish(nil, later) }},
-		"it has published its flows":   {holder: func(n node) { n.publish(some, later) }},
-		"it has published nothing":     {holder: func(node) {}, kept: true},
-		"it is gone":                   {holder: func(node) {}, gone: "b"},
-		"it examined them too early":   {holder: func(n node) { n.publish(nil, later.Add(-time.Second)) }, kept: true},
-		"it lacks the current epoch":   {holder: func(n node) { n.Note(both[1:], start); n.publish(nil, later) }, kept: true},
-		"its flows have not arrived":   {holder: func(n node) { n.publish(some, later); flowsTopic.Withdraw(n.seat) }, kept: true},
-		"it has too many flows":        {holder: func(n node) { n.publish(pinnedFlows(1, NodeFlows+1, before.Digest()), later) }, kept: true},
+		"it has no connection":       {holder: func(n node) { n.publish(nil, later) }},
+		"it has published its flows": {holder: func(n node) { n.publish(some, later) }},
+		"it has published nothing":   {holder: func(node) {}, kept: true},
+		"it is gone":                 {holder: func(node) {}, gone: "b"},
+		"it examined them too early": {holder: func(n node) { n.publish(nil, later.Add(-time.Second)) }, kept: true},
+		"it lacks the current epoch": {holder: func(n node) { n.Note(both[1:], start); n.publish(nil, later) }, kept: true},
+		"its flows have not arrived": {holder: func(n node) { n.publish(some, later); flowsTopic.Withdraw(n.seat) }, kept: true},
+		"it has too many flows": {
+			holder: func(n node) { n.publish(pinnedFlows(1, NodeFlows+1, before.Digest()), later) }, kept: true,
+		},
 		"it has the most flows it may": {holder: func(n node) { n.publish(pinnedFlows(1, NodeFlows, before.Digest()), later) }},
 	} {
 		g := new(board)

@@ -158,7 +158,10 @@ type Policy struct {
 
 // PolicyOf returns the policy with which the proxy uses a pool.
 func PolicyOf(p *config.Pool) Policy {
-	return Policy{Panic: float64(p.Panic), OneAtATime: p.OneAtATime(), KeepsPrimary: p.KeepsPrimary(), HasCheck: p.Check != nil, AwaitsCheck: p.AwaitsCheck()}
+	return Policy{
+		Panic: float64(p.Panic), OneAtATime: p.OneAtATime(), KeepsPrimary: p.KeepsPrimary(), HasCheck: p.Check != nil,
+		AwaitsCheck: p.AwaitsCheck(),
+	}
 }
 
 func (p Policy) awaits(b Backend) bool { return p.AwaitsCheck && b.Health == lb.Unknown && !b.Serves }

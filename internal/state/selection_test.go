@@ -42,7 +42,10 @@ func TestBusyAndUncheckedBackendsServeOnlyIfNoneIsUp(t *testing.T) {
 		var backends []Backend
 		for text := range strings.SplitSeq(test.backends, ", ") {
 			is := func(word string) bool { return strings.Contains(text, word) }
-			b := Backend{Weight: 1, Backup: is("backup"), Ejected: is("ejected"), Serves: is("serves"), Primary: is("primary"), Admin: Admin{Drain: is("drained")}}
+			b := Backend{
+				Weight: 1, Backup: is("backup"), Ejected: is("ejected"), Serves: is("serves"), Primary: is("primary"),
+				Admin: Admin{Drain: is("drained")},
+			}
 			if err := b.Health.UnmarshalText([]byte(strings.Fields(text)[0])); err != nil {
 				t.Fatal(err)
 			}

@@ -191,7 +191,8 @@ func (f *folder) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case errors.Is(err, fs.ErrPermission):
 		status, fix = http.StatusForbidden, "let workers.user read the file and its folders"
 	case !fromKernel && !errors.Is(err, errNoRoot): // package os does not export its error for a link that leaves the root
-		status, fix = http.StatusForbidden, "a link must be relative and stay within the folder; copy its target into the folder, or serve the target with its own route"
+		status, fix = http.StatusForbidden, "a link must be relative and stay within the folder; "+
+			"copy its target into the folder, or serve the target with its own route"
 	}
 	period := time.Now().UnixNano() / int64(logEvery)
 	last := f.logged.Swap(period)

@@ -68,16 +68,20 @@ func TestARouteServesItsFolderAndNothingElse(t *testing.T) {
 	for target, want := range map[string]string{
 		"/static/": "<www/index.html>", "/static/index.html": "<www/index.html>", "/static/docs/": "<www/docs/index.html>",
 		"/static/a.css?v=1": "text/css", "/a.css": "<www/a.css>", "/st%61tic//a.css": "<www/a.css>", "/static/inner": "<www/a.css>",
-		"/static/upload": "application/octet-stream", "/static/.well-known/x": "<www/.well-known/x>", "/static/a%20b/": "<www/a b/index.html>",
-		"/app/users/7": "<www/index.html>", "/app/": "no-cache", "/app/a.css": "<www/a.css>", "/manual/": "<www/docs/index.html>",
+		"/static/upload": "application/octet-stream", "/static/.well-known/x": "<www/.well-known/x>",
+		"/static/a%20b/": "<www/a b/index.html>",
+		"/app/users/7":   "<www/index.html>", "/app/": "no-cache", "/app/a.css": "<www/a.css>", "/manual/": "<www/docs/index.html>",
 		"/cached/": "<www/index.html>", "/cached/long.html": "\n100000\n>",
 	} {
 		expect("GET "+target, "", 200, want)
 	}
-	for target, to := range map[string]string{"/static": "./static/", "/static/docs?q=1": "./docs/?q=1", "/static/a%20b": "./a%20b/", "/manual": "./manual/"} {
+	for target, to := range map[string]string{
+		"/static": "./static/", "/static/docs?q=1": "./docs/?q=1", "/static/a%20b": "./a%20b/", "/manual": "./manual/",
+	} {
 		expect("GET "+target, "", 301, "Location:["+to+"]")
 	}
-	for _, name := range []string{"none", "empty", "empty/", "a.css/", "fifo", ".env", "%2Eenv", ".git/config", "docs%2Findex.html", strings.Repeat("n", 300)} {
+	for _, name := range []string{"none", "empty", "empty/", "a.css/", "fifo", ".env", "%2Eenv",
+		".git/config", "docs%2Findex.html", strings.Repeat("n", 300)} {
 		expect("GET /static/"+name, "", 404, "")
 	}
 	expect("GET /app/.env", "", 404, "")
@@ -102,7 +106,8 @@ func TestValidateNotesTheOtherWaysIntoAGuardedFolder(t *testing.T) {
 	var notes config.Errors
 	text := `listeners: { web: { bind: ":80" } }` + strings.ReplaceAll(routes, "DIR", "/srv")
 	_, err := config.Parse([]byte(text), config.Options{Filters: filter.Check(), Notes: &notes})
-	if err != nil || len(notes) != 2 || !strings.Contains(notes[0].Message, "/app/private") || !strings.Contains(notes[1].Message, "/cached/private") {
+	if err != nil || len(notes) != 2 || !strings.Contains(notes[0].Message, "/app/private") ||
+		!strings.Contains(notes[1].Message, "/cached/private") {
 		t.Errorf("error %v, notes %v", err, notes)
 	}
 }

@@ -119,7 +119,8 @@ type FailedRequest struct {
 
 // Sanitize replaces the texts by bounded copies that cannot control a terminal.
 func (r *FailedRequest) Sanitize() {
-	for _, text := range [...]*string{&r.Listener, &r.Method, &r.Host, &r.Path, &r.Route, &r.Pool, &r.Backend, (*string)(&r.Reason), &r.Error, &r.Handshake} {
+	for _, text := range [...]*string{&r.Listener, &r.Method, &r.Host, &r.Path, &r.Route, &r.Pool,
+		&r.Backend, (*string)(&r.Reason), &r.Error, &r.Handshake} {
 		*text = strings.Clone(words.Printable((*text)[:min(len(*text), MaxFailureText)]))
 	}
 	r.Head = r.Head[:min(len(r.Head), MaxFailureHead)]
@@ -165,7 +166,8 @@ func mergeRepetitions(all []FailedRequest) []FailedRequest {
 	}
 	merged, index := all[:0], map[request]int{}
 	for _, r := range all {
-		key := request{r.Cause, r.Client.Addr(), r.Retried, [...]string{r.Node, r.Listener, r.Method, r.Host, r.Path, r.Handshake, string(r.Head)}}
+		key := request{r.Cause, r.Client.Addr(), r.Retried,
+			[...]string{r.Node, r.Listener, r.Method, r.Host, r.Path, r.Handshake, string(r.Head)}}
 		if i, known := index[key]; known {
 			merged[i].Count += r.Count
 			continue

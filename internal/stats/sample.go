@@ -74,7 +74,8 @@ type BackendLoad struct {
 
 // Add adds the load of another worker, without the fields that count workers.
 func (l *BackendLoad) Add(o BackendLoad) {
-	l.Active, l.Connections, l.Requests, l.Failures = l.Active+o.Active, l.Connections+o.Connections, l.Requests+o.Requests, l.Failures+o.Failures
+	l.Active, l.Connections, l.Requests, l.Failures = l.Active+o.Active, l.Connections+o.Connections, l.Requests+
+		o.Requests, l.Failures+o.Failures
 	l.Connected, l.Unconnected = l.Connected+o.Connected, l.Unconnected+o.Unconnected
 	l.Latency, l.Waiting, l.Slowness = l.Latency.Add(o.Latency), l.Waiting+o.Waiting, max(l.Slowness, o.Slowness)
 	if o.Ejected != nil && (l.Ejected == nil || o.Ejected.Until.After(l.Ejected.Until)) {

@@ -59,7 +59,8 @@ func run(out io.Writer, list string, command []string) error {
 	}
 	r.skips.printSummary(out)
 	if n := r.skips.printRejected(out, accepted); n > 0 {
-		err = errors.Join(err, fmt.Errorf("%s does not list %d of the skips: install what these tests lack, or add their messages with a reason", list, n))
+		err = errors.Join(err,
+			fmt.Errorf("%s does not list %d of the skips: install what these tests lack, or add their messages with a reason", list, n))
 	}
 	fmt.Fprintln(out, r.counts())
 	return err

@@ -93,5 +93,8 @@ func (t *Tracker) Update(now time.Time, problems []api.Problem) (events []lb.Eve
 }
 
 func startOf(p api.Problem, now time.Time) lb.Event {
-	return lb.Event{Time: now, Kind: ProblemStart, Subject: p.Subject, Reason: lb.Reason(p.Kind), Detail: strings.Join(append([]string{p.Text}, p.Related...), relatedMark)}
+	return lb.Event{
+		Time: now, Kind: ProblemStart, Subject: p.Subject, Reason: lb.Reason(p.Kind),
+		Detail: strings.Join(append([]string{p.Text}, p.Related...), relatedMark),
+	}
 }

@@ -65,7 +65,8 @@ func isEditedEverywhere(route string, reports []*Report) bool {
 }
 
 func (r *Report) problems() []api.Problem {
-	return slices.Concat(r.routeErrors(), r.backendErrors(), r.rejections(), r.slowRoutes(), r.slowBackends(), r.overloadedPools(), r.limits())
+	return slices.Concat(r.routeErrors(), r.backendErrors(), r.rejections(), r.slowRoutes(), r.slowBackends(),
+		r.overloadedPools(), r.limits())
 }
 
 // failingSubjects returns the subjects and kinds of the problems to whose counts a node contributes.

@@ -30,18 +30,26 @@ func TestAFaultIsOneProblemForAsLongAsItLasts(t *testing.T) {
 		fault []flow
 		want  string
 	}{
-		"a low rate limit":   {altered, []flow{served("shop", 1), rejected("shop", 9, 429, lb.RateLimited)}, `^route shop rejects .*429 \(rate_limited\).* after generation 4`},
-		"a low body limit":   {altered, []flow{served("shop", 6), rejected("shop", 4, 413, lb.BodyTooLarge)}, `^route shop rejects .*body_too_large.* after generation 4`},
-		"a mistyped host":    {narrowed, []flow{unrouted(10)}, `^route shop has lost .*no_route.* after generation 4`},
-		"a route moved down": {narrowed, []flow{answered("blog", 10, 404)}, `^route shop has lost its requests to route blog.* after generation 4`},
-		"a new route above":  {map[string]Edit{}, []flow{answered("new", 10, 404)}, `^route shop has lost its requests to route new.* after generation 4`},
-		"a bad list":         {map[string]Edit{}, []flow{rejected("shop", 10, 403, lb.AccessDenied)}, `^route shop rejects .*access_denied.* after generation 4`},
-		"a wrong port":       {map[string]Edit{}, []flow{answered("shop", 10, 502).with(lb.ConnectFailed)}, `^route shop has errors.*connect_failed\) in pool app.* after generation 4`},
-		"new keys for JWTs":  {nil, []flow{rejected("shop", 10, 401, lb.Unauthorized)}, `^route shop rejects [^;]*unauthorized[^;]*$`},
-		"a bad release":      {nil, []flow{answered("shop", 10, 404)}, `^route shop rejects .*404 in pool app`},
-		"a redirect loop":    {nil, []flow{loop}, `^route shop rejects .*redirect_loop`},
-		"a page that raises": {nil, []flow{served("shop", 6), answered("shop", 4, 500)}, `^route shop has errors.*500 in pool app.*: lbctl why route shop$`},
-		"a sick backend":     {nil, []flow{served("shop", 5).at("b:80"), answered("shop", 5, 500).at("a:80")}, `^backend app/a:80 has errors.*also: route shop.*\[n1 n2 n3\].*drain it`},
+		"a low rate limit": {altered, []flow{served("shop", 1), rejected("shop", 9, 429, lb.RateLimited)},
+			`^route shop rejects .*429 \(rate_limited\).* after generation 4`},
+		"a low body limit": {altered, []flow{served("shop", 6), rejected("shop", 4, 413, lb.BodyTooLarge)},
+			`^route shop rejects .*body_too_large.* after generation 4`},
+		"a mistyped host": {narrowed, []flow{unrouted(10)}, `^route shop has lost .*no_route.* after generation 4`},
+		"a route moved down": {narrowed, []flow{answered("blog", 10, 404)},
+			`^route shop has lost its requests to route blog.* after generation 4`},
+		"a new route above": {map[string]Edit{}, []flow{answered("new", 10, 404)},
+			`^route shop has lost its requests to route new.* after generation 4`},
+		"a bad list": {map[string]Edit{}, []flow{rejected("shop", 10, 403, lb.AccessDenied)},
+			`^route shop rejects .*access_denied.* after generation 4`},
+		"a wrong port": {map[string]Edit{}, []flow{answered("shop", 10, 502).with(lb.ConnectFailed)},
+			`^route shop has errors.*connect_failed\) in pool app.* after generation 4`},
+		"new keys for JWTs": {nil, []flow{rejected("shop", 10, 401, lb.Unauthorized)}, `^route shop rejects [^;]*unauthorized[^;]*$`},
+		"a bad release":     {nil, []flow{answered("shop", 10, 404)}, `^route shop rejects .*404 in pool app`},
+		"a redirect loop":   {nil, []flow{loop}, `^route shop rejects .*redirect_loop`},
+		"a page that raises": {nil, []flow{served("shop", 6), answered("shop", 4, 500)},
+			`^route shop has errors.*500 in pool app.*: lbctl why route shop$`},
+		"a sick backend": {nil, []flow{served("shop", 5).at("b:80"), answered("shop", 5, 500).at("a:80")},
+			`^backend app/a:80 has errors.*also: route shop.*\[n1 n2 n3\].*drain it`},
 	} {
 		for seed := range uint64(3) {
 			t.Run(fmt.Sprint(name, " ", seed), func(t *testing.T) {
@@ -167,7 +175,8 @@ func TestWhatStopsSuddenlyIsANote(t *testing.T) {
 		for _, f := range []flow{served("shop", 5).fromCache("hit"), instead, served("shop", 5).fromCache("hit")} {
 			s.run(time.Minute, f, unrouted(1))
 			s.want()
-			if _, notes := s.status(); f != instead && len(notes) > 0 || f == instead && (len(notes) != 1 || !strings.HasPrefix(notes[0], want)) {
+			if _, notes := s.status(); f != instead && len(notes) > 0 ||
+				f == instead && (len(notes) != 1 || !strings.HasPrefix(notes[0], want)) {
 				t.Errorf("%s: after %+v the notes are %q", want, f, notes)
 			}
 		}
@@ -184,7 +193,8 @@ func TestAHistoryIsBoundedAndEmptiesInAnHour(t *testing.T) {
 	}
 	s.run(Step)
 	h := &s.nodes[0].history
-	if len(h.Routes) != maxNames || len(h.Failures) != maxCauses+1 || h.Failures[0].Cause.Status != 500 || len(h.Changes) != maxChanges || len(h.Edits) != maxEdits {
+	if len(h.Routes) != maxNames || len(h.Failures) != maxCauses+1 || h.Failures[0].Cause.Status != 500 ||
+		len(h.Changes) != maxChanges || len(h.Edits) != maxEdits {
 		t.Errorf("%d routes, %d causes, %d changes, %d edits", len(h.Routes), len(h.Failures), len(h.Changes), len(h.Edits))
 	}
 	h.Advance(s.now.Add(time.Hour), s.nodes[0].stats())
@@ -222,7 +232,9 @@ func TestOnlyEditsThatCanHarmARouteCount(t *testing.T) {
 }
 
 func TestProblemsThatNameEachOtherAreNotLost(t *testing.T) {
-	a, b := api.Problem{Subject: "a", Text: "fails", PartOf: []string{"missing", "b"}}, api.Problem{Subject: "b", PartOf: []string{"a", "b"}}
+	a, b := api.Problem{
+		Subject: "a", Text: "fails", PartOf: []string{"missing", "b"},
+	}, api.Problem{Subject: "b", PartOf: []string{"a", "b"}}
 	if got := Fold([]api.Problem{a, b, a}); len(got) != 1 || !slices.Equal(got[0].Related, []string{"a fails"}) {
 		t.Errorf("got %+v", got)
 	}
@@ -235,13 +247,15 @@ func TestAProblemHasOneStartAndOneEnd(t *testing.T) {
 		var problems []api.Problem
 		switch step {
 		case 'x':
-			problems = []api.Problem{{Subject: "disk", Text: fmt.Sprintf("has %d errors", i)}, {Subject: "log", Text: "fails", PartOf: []string{"disk"}}}
+			problems = []api.Problem{{Subject: "disk", Text: fmt.Sprintf("has %d errors", i)},
+				{Subject: "log", Text: "fails", PartOf: []string{"disk"}}}
 		case 'U':
 			tracker = NewTracker(events)
 		}
 		events = append(events, tracker.Update(time.Unix(0, 0).Add(time.Duration(i)*Step), problems)...)
 	}
-	if len(events) != 2 || events[0].Detail != "has 1 errors; also: log fails" || events[1].Kind != ProblemEnd || events[1].Detail != "lasted 30s; it was: has 1 errors" {
+	if len(events) != 2 || events[0].Detail != "has 1 errors; also: log fails" || events[1].Kind != ProblemEnd ||
+		events[1].Detail != "lasted 30s; it was: has 1 errors" {
 		t.Errorf("got %+v", events)
 	}
 }

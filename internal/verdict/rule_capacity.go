@@ -73,7 +73,8 @@ func (r *Report) slowBackends() (all []api.Problem) {
 			continue
 		}
 		p := api.Problem{Subject: "backend " + id.String(), Kind: kindSlow, Do: "lbctl top shows its latency; fix it, or drain it",
-			Text: fmt.Sprintf("is slow: its responses take at least %d times as long as they did, or as those of most of its pool; some took more than %s",
+			Text: fmt.Sprintf("is slow: its responses take at least %d times as long as they did, "+
+				"or as those of most of its pool; some took more than %s",
 				b.Slowness, seconds(b.Slowest))}
 		p.PartOf = append([]string{p.Subject}, r.slowSubjectsIn(id.Pool)[0])
 		all = append(all, p)
@@ -112,7 +113,8 @@ func (r *Report) limits() (all []api.Problem) {
 		}
 		switch cause {
 		case string(lb.ConnectionLimit), string(lb.NoDescriptors), string(lb.MemoryLimit):
-			all = append(all, api.Problem{Subject: "listener " + object, Kind: cause, Text: "rejected " + words.Plural(n, "connection") + " with " + cause + within,
+			all = append(all, api.Problem{Subject: "listener " + object, Kind: cause, Text: "rejected " +
+				words.Plural(n, "connection") + " with " + cause + within,
 				Do: "lbctl top; raise limits.connections, LimitNOFILE= or limits.memory, or add a node"})
 		case "":
 			all = append(all, api.Problem{Subject: "access log", Kind: "loss", Text: "lost " + words.Plural(n, "line") + within,

@@ -90,7 +90,8 @@ func (r *Report) routeErrors() (all []api.Problem) {
 		}
 		cause, count := mainCause(errors, n)
 		p := api.Problem{Subject: routeSubject(name), Kind: kindErrors, Do: whyRoute(name),
-			Text: fmt.Sprintf("has errors: %s, %.0f of them with %s", r.tally(&failed, &route.Requests, n).describe("failed"), count, cause)}
+			Text: fmt.Sprintf("has errors: %s, %.0f of them with %s",
+				r.tally(&failed, &route.Requests, n).describe("failed"), count, cause)}
 		p.Text += since(r.changeBeforeErrors(&failed, &route))
 		if cause.Backend != "" && !r.failsWithItsPool(cause.BackendID()) {
 			p.PartOf = append(p.PartOf, "backend "+cause.BackendID().String())
@@ -162,7 +163,8 @@ func since(change string) string {
 func (r *Report) failsWithItsPool(id lb.BackendID) bool {
 	own, inService := r.Long.Backends[id]
 	rest := r.Long.restOfPool(id)
-	return inService && rest.Failures*own.Requests >= own.Failures*rest.Requests/4 && (!own.Ejected || rest.Failures > 0 || rest.Requests == 0)
+	return inService && rest.Failures*own.Requests >= own.Failures*rest.Requests/4 &&
+		(!own.Ejected || rest.Failures > 0 || rest.Requests == 0)
 }
 
 // restOfPool adds up the other backends in a pool.
@@ -221,5 +223,6 @@ func mainReason(counts map[lb.Reason]uint64) string {
 	if len(counts) == 0 {
 		return ""
 	}
-	return ", most with " + string(slices.MaxFunc(slices.Sorted(maps.Keys(counts)), func(a, b lb.Reason) int { return cmp.Compare(counts[a], counts[b]) }))
+	return ", most with " +
+		string(slices.MaxFunc(slices.Sorted(maps.Keys(counts)), func(a, b lb.Reason) int { return cmp.Compare(counts[a], counts[b]) }))
 }

@@ -13,21 +13,27 @@ func (r *Report) notes() []string {
 	for _, name := range sortedKeys(r.Routes) {
 		route := r.Routes[name]
 		n := route.Requests.newest()
-		if rate := r.steadyRate(&route.Served, n); r.span(n) >= minSilence && r.span(n) <= maxNoteAge && rate*r.span(n).Seconds() >= minMissing {
-			silent = append(silent, fmt.Sprintf("%s has had no request for %s, after %s%s; if that is unexpected, check DNS and the network path to the listener",
-				routeSubject(name), r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
+		if rate := r.steadyRate(&route.Served, n); r.span(n) >= minSilence && r.span(n) <= maxNoteAge &&
+			rate*r.span(n).Seconds() >= minMissing {
+			silent = append(silent,
+				fmt.Sprintf("%s has had no request for %s, after %s%s; if that is unexpected, "+
+					"check DNS and the network path to the listener",
+					routeSubject(name), r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
 		}
 		route.Served.subtract(&route.Redirected)
 		if n, rate := r.replaced(&route.Served, &route.Redirected); n > 0 {
-			redirecting = append(redirecting, fmt.Sprintf("%s has sent almost only redirects for %s, after serving %s%s; `curl -IL URL` shows whether they form a loop",
-				routeSubject(name), r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
+			redirecting = append(redirecting,
+				fmt.Sprintf("%s has sent almost only redirects for %s, after serving %s%s; `curl -IL URL` shows whether they form a loop",
+					routeSubject(name), r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
 		}
 	}
 	for _, pool := range sortedKeys(r.Caches) {
 		cache := r.Caches[pool]
 		if n, rate := r.replaced(&cache.Hits, &cache.Misses); n > 0 {
-			uncached = append(uncached, fmt.Sprintf("the cache of pool %s has had almost no hits for %s, after %s%s; `lbctl cache` lists why responses are not stored",
-				pool, r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
+			uncached = append(uncached,
+				fmt.Sprintf("the cache of pool %s has had almost no hits for %s, after %s%s; "+
+					"`lbctl cache` lists why responses are not stored",
+					pool, r.span(n).Round(time.Second), perMinute(rate), since(r.changeAround(n))))
 		}
 	}
 	return slices.Concat(truncateList(silent), truncateList(redirecting), truncateList(uncached))
@@ -48,7 +54,8 @@ func (r *Report) replaced(usual, instead *Counts) (length int, rate float64) {
 	}
 	for n := shortBands; r.span(n) <= maxNoteAge && usual.last(n) <= instead.last(n)/5; n++ {
 		steady := r.steadyRate(usual, n+1)
-		if expected := steady * r.span(n).Seconds(); expected >= minMissing && usual.last(n) < expected/10 && instead.last(n) >= expected/2 {
+		if expected := steady * r.span(n).Seconds(); expected >= minMissing && usual.last(n) < expected/10 &&
+			instead.last(n) >= expected/2 {
 			length, rate = n, steady
 		}
 	}

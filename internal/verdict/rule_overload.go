@@ -106,7 +106,8 @@ func (r *Report) overloadedPools() (all []api.Problem) {
 		if q.Adaptive {
 			do = "add backends, cache more, or give heavy clients a `rate_limit`"
 		}
-		text := fmt.Sprintf("is overloaded: %.0f requests a second arrive, and it serves %.0f; %s", max(q.Offered, 0)/seconds, q.Served/seconds, evidence)
+		text := fmt.Sprintf("is overloaded: %.0f requests a second arrive, and it serves %.0f; %s",
+			max(q.Offered, 0)/seconds, q.Served/seconds, evidence)
 		all = append(all, api.Problem{Subject: "pool " + pool, Kind: KindOverload, Text: text + q.heaviestClients(), Do: do})
 	}
 	return all

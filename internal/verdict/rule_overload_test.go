@@ -17,19 +17,25 @@ func TestAnOverloadIsDescribedForTheSumOfTheNodes(t *testing.T) {
 		sent, active int
 		text, do     string
 	}{
-		{stats.Overload{Waiting: 400, Adaptive: true}, 300, 20, "240 requests a second arrive, and it serves 120; 200 wait in lbd; the heaviest clients: 192.0.2.1 (60 %)", "rate_limit"},
-		{stats.Overload{InBackends: true}, 600, 500, "240 requests a second arrive, and it serves 120; 1000 wait in the backends", "adaptive: true"},
+		{stats.Overload{Waiting: 400, Adaptive: true}, 300, 20,
+			"240 requests a second arrive, and it serves 120; 200 wait in lbd; the heaviest clients: 192.0.2.1 (60 %)", "rate_limit"},
+		{stats.Overload{InBackends: true}, 600,
+			500, "240 requests a second arrive, and it serves 120; 1000 wait in the backends", "adaptive: true"},
 		{stats.Overload{Waiting: 40, Adaptive: true}, 300, 20, "", ""}, // a short queue
 		{stats.Overload{InBackends: true}, 300, 3, "", ""},             // it has drained
 	} {
 		o := c.overload
 		o.Pool, o.Clients, o.Requests = "app", clients, 100
-		load := stats.BackendLoad{ID: lb.BackendID{Pool: "app", Address: "a"}, Requests: uint64(c.sent), Active: c.active, Latency: &stats.Timing{Counts: []uint64{300}}}
+		load := stats.BackendLoad{
+			ID: lb.BackendID{Pool: "app", Address: "a"}, Requests: uint64(c.sent), Active: c.active,
+			Latency: &stats.Timing{Counts: []uint64{300}},
+		}
 		var h History
 		h.Begin(time.Unix(0, 0), stats.Stats{Overloads: []stats.Overload{{Pool: "app", Waiting: o.Waiting / 4}}})
 		h.Add(time.Unix(5, 0), stats.Stats{Overloads: []stats.Overload{o}, Backends: []stats.BackendLoad{load}})
 		got, _ := Judge(h.Report("a", nil, nil), h.Report("b", nil, nil))
-		if len(got) != min(1, len(c.text)) || len(got) == 1 && !(strings.Contains(got[0].Text, c.text) && strings.Contains(got[0].Do, c.do)) {
+		if len(got) != min(1, len(c.text)) ||
+			len(got) == 1 && !(strings.Contains(got[0].Text, c.text) && strings.Contains(got[0].Do, c.do)) {
 			t.Errorf("got %+v, want %q", got, c.text)
 		}
 	}

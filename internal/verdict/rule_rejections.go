@@ -84,7 +84,8 @@ func (r *Report) rejectionProblem(cause stats.Cause, rejected *Counts, o outage)
 	case stats.NoRoute:
 		p.Text = fmt.Sprintf("has lost its requests: %.0f got %s instead in the last %s", t.failed, cause, t.period)
 	default:
-		p.Text = fmt.Sprintf("has lost its requests to %s: %.0f got %s there in the last %s", routeSubject(cause.Route), t.failed, cause, t.period)
+		p.Text = fmt.Sprintf("has lost its requests to %s: %.0f got %s there in the last %s",
+			routeSubject(cause.Route), t.failed, cause, t.period)
 	}
 	p.Text += since(o.change)
 	if o.change != "" {
@@ -166,7 +167,8 @@ const minDisplaced = 15
 // coincide with a configuration change.
 func (r *Report) onsets(f *Failure, needsChange bool) (all []int) {
 	for n := shortBands; n < bands; n++ {
-		if f.Counts[n-1] > 0 && (!needsChange || r.changeAround(n) != "") && r.gain(&f.Counts, n) >= minDisplaced && r.continues(&f.Counts, n) {
+		if f.Counts[n-1] > 0 && (!needsChange || r.changeAround(n) != "") && r.gain(&f.Counts, n) >= minDisplaced &&
+			r.continues(&f.Counts, n) {
 			all = append(all, n)
 		}
 	}
@@ -208,7 +210,8 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 			recent++
 		}
 		halfway := 1 - lost/expected/2 // between the rates during the outage and before it
-		isOver := served.last(recent) >= halfway*rate*r.span(recent).Seconds() || !r.stillRejects(f, &route, tally{failed: lost, requests: expected}, n)
+		isOver := served.last(recent) >= halfway*rate*r.span(recent).Seconds() ||
+			!r.stillRejects(f, &route, tally{failed: lost, requests: expected}, n)
 		if score := lost * lost / expected; !isOver && score > highest {
 			best, highest = outage{victim, n, r.changeAround(n)}, score
 		}
@@ -286,8 +289,10 @@ func (r *Report) rejectingBackends() (all []api.Problem) {
 		cause, _ := mainCause(r.rejectionsAt(id), minuteBands+1)
 		cause.Pool, cause.Backend = "", ""
 		t := tally{w.Backends[id].Rejected, w.Backends[id].Requests, w.Length}
-		all = append(all, api.Problem{Subject: "backend " + id.String(), Kind: kindRejects, Do: "lbctl why backend " + id.String() + "; fix it, or drain it",
-			Text: "rejects the requests that the rest of its pool serves: " + t.describe("got "+cause.String())})
+		all = append(all,
+			api.Problem{Subject: "backend " + id.String(), Kind: kindRejects, Do: "lbctl why backend " + id.String() +
+				"; fix it, or drain it",
+				Text: "rejects the requests that the rest of its pool serves: " + t.describe("got "+cause.String())})
 	}
 	return all
 }

@@ -87,7 +87,8 @@ func (n *simulatedNode) stats() (s stats.Stats) {
 		s.Backends = append(s.Backends, *b)
 	}
 	for result, count := range n.cache {
-		s.Samples = append(s.Samples, stats.Sample{Name: "lbd_cache_requests_total", Labels: []string{"pool", "app", "result", result}, Value: count})
+		s.Samples = append(s.Samples,
+			stats.Sample{Name: "lbd_cache_requests_total", Labels: []string{"pool", "app", "result", result}, Value: count})
 	}
 	return s
 }
@@ -103,7 +104,10 @@ type simulation struct {
 func simulate(t *testing.T, seed uint64, nodes int) *simulation {
 	s := &simulation{t: t, random: rand.New(rand.NewPCG(seed, 1)), now: time.Unix(1e9, 0)}
 	for range nodes {
-		n := &simulatedNode{routes: map[string]*stats.Series{}, failures: map[stats.Cause]uint64{}, backends: map[lb.BackendID]*stats.BackendLoad{}, cache: map[string]float64{}}
+		n := &simulatedNode{
+			routes: map[string]*stats.Series{}, failures: map[stats.Cause]uint64{},
+			backends: map[lb.BackendID]*stats.BackendLoad{}, cache: map[string]float64{},
+		}
 		n.history.Begin(s.now, n.stats())
 		s.nodes = append(s.nodes, n)
 	}
@@ -160,7 +164,8 @@ func (s *simulation) status() (lines, notes []string) {
 	var reports []*Report
 	for i, n := range s.nodes {
 		n.history.Add(s.now, n.stats())
-		reports = append(reports, n.history.Report(fmt.Sprint("n", i+1), map[lb.BackendID]bool{{Pool: "app", Address: "a:80"}: false, {Pool: "app", Address: "b:80"}: false}, nil))
+		reports = append(reports, n.history.Report(fmt.Sprint("n", i+1),
+			map[lb.BackendID]bool{{Pool: "app", Address: "a:80"}: false, {Pool: "app", Address: "b:80"}: false}, nil))
 	}
 	problems, notes := Judge(reports...)
 	for _, p := range Fold(problems) {

@@ -46,7 +46,8 @@ func Coverage(summed, missing []string) string {
 // Printable replaces the characters that could control a terminal or reorder its text, and invalid UTF-8, by spaces.
 func Printable(text string) string {
 	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) || r > unicode.MaxLatin1 && (r == utf8.RuneError || unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp)) {
+		if unicode.IsControl(r) ||
+			r > unicode.MaxLatin1 && (r == utf8.RuneError || unicode.In(r, unicode.Bidi_Control, unicode.Zl, unicode.Zp)) {
 			return ' '
 		}
 		return r

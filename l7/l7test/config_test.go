@@ -30,7 +30,8 @@ func TestAFilterOnManyRoutesStartsOnceAndKeepsItsConditions(t *testing.T) {
 	for i := range 30 {
 		guard := config.Conditional{Filter: filters[i%2], Unless: []config.Match{{Query: map[string]config.Values{"key": {"~"}}}}}
 		c.Routes = append(c.Routes, config.Route{
-			Match: config.Match{Path: []string{fmt.Sprint("/", i)}}, Filters: []config.Filter{config.Compress{}, guard}, Respond: &config.Respond{},
+			Match: config.Match{Path: []string{fmt.Sprint("/", i)}}, Filters: []config.Filter{config.Compress{}, guard},
+			Respond: &config.Respond{},
 		})
 	}
 	p := l7test.StartConfig(t, &c)
@@ -66,7 +67,9 @@ func TestWhatWouldNotWorkEndsTheTest(t *testing.T) {
 		return config.Config{Routes: []config.Route{{Filters: []config.Filter{f}, Respond: &config.Respond{}}}}
 	}
 	for want, c := range map[string]config.Config{
-		"health check of pool app":         pool(config.Pool{Backends: []config.Backend{{Address: "10.0.0.1:80"}}, Check: &config.Check{TCP: true}}),
+		"health check of pool app": pool(config.Pool{
+			Backends: []config.Backend{{Address: "10.0.0.1:80"}}, Check: &config.Check{TCP: true},
+		}),
 		"discovery of pool app":            pool(config.Pool{Discover: &config.Discovery{DNS: "app.example:80"}}),
 		"host name in app.example:80":      pool(config.Pool{Backends: []config.Backend{{Address: "app.example:80"}}}),
 		"Config.Routes[0].Filters[0].File": route(config.ErrorPage{File: "missing.html"}),

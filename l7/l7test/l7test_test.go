@@ -37,7 +37,8 @@ func TestFiltersThatKeepMemoryWithoutACopyFail(t *testing.T) {
 		"only its fields": {func(h l7.Header) l7.Header { return slices.Clone(h) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := l7test.Start(t, map[string]l7.Builder{"keeper": keeper(c.keep)}, `routes: [ { filters: [ keeper: {} ], respond: { body: x } } ]`)
+			p := l7test.Start(t, map[string]l7.Builder{"keeper": keeper(c.keep)},
+				`routes: [ { filters: [ keeper: {} ], respond: { body: x } } ]`)
 			got := ""
 			for _, n := range []string{"1", "2"} {
 				req, _ := http.NewRequest("GET", p.URL, nil)

@@ -138,7 +138,8 @@ func serveTicket(w http.ResponseWriter, r *http.Request) {
 	found, ok := tickets.LoadAndDelete(ticket)
 	if !ok { // usually the client has left meanwhile
 		if ticket == "" {
-			slog.Error("a request for a handler lacks the field "+ticketField, "fix", "put nethttp.Handler last among the filters of its route")
+			slog.Error("a request for a handler lacks the field "+
+				ticketField, "fix", "put nethttp.Handler last among the filters of its route")
 		}
 		w.WriteHeader(http.StatusInternalServerError)
 		return

@@ -305,7 +305,8 @@ func TestThousandsOfRequestsWaitAtOnceAndOutliveTheirRoute(t *testing.T) {
 
 func TestOneHandlerServesManyRoutesAcrossReloads(t *testing.T) {
 	const text = "routes: [ { match: { path: [/a, /%d] }, filters: [ f0: {}, cache: {}, f1: {} ] }, { filters: [ f0: {}, f1: {} ] } ]"
-	p := start(t, fmt.Sprintf(text, 0), observe(nil), handle(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) }))
+	p := start(t, fmt.Sprintf(text, 0), observe(nil),
+		handle(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) }))
 	for i := range 20 {
 		var clients sync.WaitGroup
 		for _, path := range []string{"/b", fmt.Sprint("/a/", i)} {

@@ -135,7 +135,8 @@ func TestAMiddlewareRespondsToAForm(t *testing.T) {
 		http.SetCookie(w, &http.Cookie{Name: "session", Value: r.PostFormValue("code")})
 		http.Redirect(w, r, "/home", http.StatusSeeOther)
 	}), handle(echo))
-	c, r := dial(t, p, "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\nExpect: 100-continue\r\n\r\n")
+	c, r := dial(t, p,
+		"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\nExpect: 100-continue\r\n\r\n")
 	equal(t, readHead(t, r).StatusCode, 100)
 	io.WriteString(c, "code=42")
 	res := readHead(t, r)
@@ -172,7 +173,8 @@ func TestRandomChainsOfMiddlewaresKeepBothBodies(t *testing.T) {
 				data := make([]byte, size)
 				rand.NewChaCha8([32]byte{}).Read(data)
 				res, body := send(p.URL, bytes.NewReader(data))
-				equal(t, fmt.Sprintln(body == string(data), res.ContentLength, res.Header.Get("X-Length"), res.Header.Get("Etag")), fmt.Sprintln(true, size, size, `"1"`))
+				equal(t, fmt.Sprintln(body == string(data), res.ContentLength, res.Header.Get("X-Length"), res.Header.Get("Etag")),
+					fmt.Sprintln(true, size, size, `"1"`))
 				_, body = send(p.URL, io.MultiReader(bytes.NewReader(data))) // of unknown length
 				equal(t, body == string(data), true)
 			}
@@ -190,7 +192,8 @@ func TestAMiddlewareTransformsBothBodies(t *testing.T) {
 routes:
   - { match: { path: /stock }, filters: [ f0: {}, compress: {}, f2: {}, f4: {} ] }
   - { match: { path: /peek }, filters: [ f2: {}, f5: {}, f4: {} ] }
-  - { filters: [ f0: {}, f1: {}, f2: {}, f3: {}, f4: {} ] }`, observe(nil), around(compress), inflate, observe(nil), handle(echo), around(peek))
+  - { filters: [ f0: {}, f1: {}, f2: {}, f3: {}, f4: {} ] }`, observe(nil), around(compress), inflate,
+		observe(nil), handle(echo), around(peek))
 	for _, text := range []string{"", strings.Repeat("text ", 1e5)} {
 		var packed bytes.Buffer
 		z := gzip.NewWriter(&packed)
@@ -215,7 +218,8 @@ func TestTheLimitsOfAMiddlewareApply(t *testing.T) {
 	}
 	silent, _ := net.Listen("tcp", "127.0.0.1:0")
 	defer silent.Close()
-	p = start(t, fmt.Sprintf("routes: [ { filters: [ f0: {} ], pool: a, timeout: { request: 10m } } ]\npools: { a: { backends: [%q] } }", silent.Addr()),
+	p = start(t, fmt.Sprintf("routes: [ { filters: [ f0: {} ], pool: a, timeout: { request: 10m } } ]\npools: { a: { backends: [%q] } }",
+		silent.Addr()),
 		around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			ctx, cancel := context.WithTimeout(r.Context(), 200*time.Millisecond)
 			defer cancel()
@@ -246,9 +250,17 @@ func TestWhatAMiddlewareCannotHaveFailsLoudly(t *testing.T) {
 		{"changed a method from or to", 0, 500, func(w W, r R, next H) { r.Method = "HEAD"; next.ServeHTTP(w, r) }},
 		{"changed a status from or to", 0, 500, func(w W, r R, next H) { next.ServeHTTP(httptest.NewRecorder(), r); w.WriteHeader(204) }},
 		{"read more of the body than", 1<<20 + 1, 500, func(w W, r R, next H) { io.ReadAll(r.Body); next.ServeHTTP(w, r) }},
-		{"added a body to a request", 0, 500, func(w W, r R, next H) { r.Body = io.NopCloser(strings.NewReader("x")); next.ServeHTTP(w, r) }},
-		{"changed the length of the request's", 2, 500, func(w W, r R, next H) { r.Body = io.NopCloser(strings.NewReader("long")); next.ServeHTTP(w, r) }},
-		{"changed the length of the response's", 5, 0, func(w W, r R, next H) { next.ServeHTTP(&wrapper{ResponseWriter: w, to: io.MultiWriter(w, w)}, r) }},
+		{"added a body to a request", 0, 500, func(w W, r R, next H) {
+			r.Body = io.NopCloser(strings.NewReader("x"))
+			next.ServeHTTP(w, r)
+		}},
+		{"changed the length of the request's", 2, 500, func(w W, r R, next H) {
+			r.Body = io.NopCloser(strings.NewReader("long"))
+			next.ServeHTTP(w, r)
+		}},
+		{"changed the length of the response's", 5, 0, func(w W, r R, next H) {
+			next.ServeHTTP(&wrapper{ResponseWriter: w, to: io.MultiWriter(w, w)}, r)
+		}},
 		{"wrote a body to a response", 0, 500, func(w W, r R, next H) { next.ServeHTTP(w, r); io.WriteString(w, "footer") }},
 		{"wrote a body to a response", 5, 200, func(w W, r R, next H) { next.ServeHTTP(w, r); io.WriteString(w, "footer") }},
 		{"panicked", 0, 500, func(W, R, H) { panic("out of cheese") }},
@@ -278,7 +290,8 @@ func TestABackendThatRespondsEarlyGetsNoTruncatedUpload(t *testing.T) {
 	backend.Start()
 	t.Cleanup(backend.Close)
 	returned := make(chan bool, 1)
-	p := start(t, fmt.Sprintf("routes: [ { filters: [f0], pool: a } ]\npools: { a: { protocol: http2, backends: [%q] } }", backend.Listener.Addr()),
+	p := start(t, fmt.Sprintf("routes: [ { filters: [f0], pool: a } ]\npools: { a: { protocol: http2, backends: [%q] } }",
+		backend.Listener.Addr()),
 		around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 			http.MaxBytesHandler(next, 100).ServeHTTP(w, r)
 			returned <- true

@@ -60,7 +60,8 @@ var link = regexp.MustCompile(`\]\(([^)#:]+)([)#])`) // without URLs and anchors
 // guides stages the documents for operators in the folder structure of docs/.
 func (r release) guides() error {
 	var files []string
-	for _, pattern := range []string{"docs/*.md", "docs/tutorials/*.md", "docs/concepts/*.md", "docs/guides/*.md", "docs/reference/*.md", "docs/images/*.png"} {
+	for _, pattern := range []string{"docs/*.md", "docs/tutorials/*.md", "docs/concepts/*.md", "docs/guides/*.md",
+		"docs/reference/*.md", "docs/images/*.png"} {
 		found, _ := filepath.Glob(pattern)
 		files = append(files, found...)
 	}

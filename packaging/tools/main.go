@@ -120,7 +120,8 @@ func (r release) prepare() error {
 // compile builds the programs. Their environment is fixed, so that settings of a developer
 // do not change the result.
 func (r release) compile(arch string) error {
-	return r.goCommand(arch, "build", "-ldflags=-s -w -X main.version="+r.version, "-o", stage+"/", "./cmd/lbd", "./cmd/lbctl", "./cmd/lbd-store").Run()
+	return r.goCommand(arch, "build", "-ldflags=-s -w -X main.version="+r.version, "-o", stage+
+		"/", "./cmd/lbd", "./cmd/lbctl", "./cmd/lbd-store").Run()
 }
 
 func (r release) goCommand(arch string, args ...string) *exec.Cmd {

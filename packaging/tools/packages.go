@@ -72,7 +72,9 @@ func addContent(t *tar.Writer, folder string, c *files.Content) error {
 	name := folder + c.Destination
 	switch c.Type {
 	case files.TypeDir, files.TypeImplicitDir:
-		return t.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: strings.TrimSuffix(name, "/") + "/", Mode: 0o755, ModTime: c.ModTime()})
+		return t.WriteHeader(&tar.Header{
+			Typeflag: tar.TypeDir, Name: strings.TrimSuffix(name, "/") + "/", Mode: 0o755, ModTime: c.ModTime(),
+		})
 	case files.TypeSymlink:
 		return t.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: name, Linkname: c.Source, ModTime: c.ModTime()})
 	}
@@ -84,7 +86,9 @@ func addFile(t *tar.Writer, name, source string, mode int64, modified time.Time)
 	if err != nil {
 		return err
 	}
-	if err := t.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: name, Size: int64(len(text)), Mode: mode, ModTime: modified}); err != nil {
+	if err := t.WriteHeader(&tar.Header{
+		Typeflag: tar.TypeReg, Name: name, Size: int64(len(text)), Mode: mode, ModTime: modified,
+	}); err != nil {
 		return err
 	}
 	_, err = t.Write(text)

@@ -52,7 +52,8 @@ func addModules(list, more *cyclonedx.BOM) {
 
 // modules lists the modules in a staged program.
 func (r release) modules(program string) (*cyclonedx.BOM, error) {
-	c := exec.Command("go", "-C", "packaging/tools", "tool", "cyclonedx-gomod", "bin", "-json", "-std", "-licenses", "-noserial", "-notimestamp",
+	c := exec.Command("go", "-C", "packaging/tools", "tool", "cyclonedx-gomod",
+		"bin", "-json", "-std", "-licenses", "-noserial", "-notimestamp",
 		"-version", r.version, "../../"+stage+"/"+program)
 	var problems bytes.Buffer
 	c.Stderr = &problems

@@ -8,7 +8,8 @@ import (
 
 var pages = check{
 	name: "error and maintenance pages",
-	rows: []string{"requests of the office while maintenance begins", "maintenance pages for other clients", "error pages while the backend is down"},
+	rows: []string{"requests of the office while maintenance begins", "maintenance pages for other clients",
+		"error pages while the backend is down"},
 	config: `
 #maintenance  - { match: { not: { client: 127.0.0.1/32 } }, filters: [error_page: { file: "{files}/sorry.html" }], respond: { status: 503 } }
   - { filters: [error_page: { file: "{files}/sorry.html" }], pool: app }
@@ -20,7 +21,8 @@ func runPages(t *setup) ([]result, error) {
 	const page = "<h1>Sorry</h1>"
 	backend, other := t.backend(""), clientAt("127.0.0.2")
 	defer other.CloseIdleConnections()
-	if err := errors.Join(os.WriteFile(filepath.Join(t.dir, "sorry.html"), []byte(page), 0o644), t.start(1, addressOf(backend), "")); err != nil {
+	if err := errors.Join(os.WriteFile(filepath.Join(t.dir, "sorry.html"), []byte(page), 0o644),
+		t.start(1, addressOf(backend), "")); err != nil {
 		return nil, err
 	}
 	browser := map[string][]string{"Accept": {"text/html"}}

@@ -39,7 +39,8 @@ func runStreams(t *setup) ([]result, error) {
 	vpn.TLS = &tls.Config{Certificates: []tls.Certificate{ca.Issue(time.Hour, names[1], names[1]).TLS()}}
 	vpn.StartTLS()
 	defer vpn.Close()
-	if err := errors.Join(ca.Issue(time.Hour, names[0], names[0]).Write(t.dir, "mail"), t.start(1, addressOf(mail), addressOf(vpn), "{listener}", listener)); err != nil {
+	if err := errors.Join(ca.Issue(time.Hour, names[0], names[0]).Write(t.dir, "mail"),
+		t.start(1, addressOf(mail), addressOf(vpn), "{listener}", listener)); err != nil {
 		return nil, err
 	}
 	var connections [visitors]net.Conn
@@ -51,9 +52,10 @@ func runStreams(t *setup) ([]result, error) {
 		defer c.Close()
 		connections[user] = tls.Client(segmented{c}, &tls.Config{RootCAs: ca.Pool(), ServerName: names[user%2]})
 	}
-	return sessionsDuring(func() error { return errors.Join(t.fiveReloads(), t.nodes[0].Node().Upgrade("bin/lbd", 1)) }, func(user int) error {
-		return requestOn(connections[user])
-	})
+	return sessionsDuring(func() error { return errors.Join(t.fiveReloads(), t.nodes[0].Node().Upgrade("bin/lbd", 1)) },
+		func(user int) error {
+			return requestOn(connections[user])
+		})
 }
 
 // requestOn returns nil if a request on the connection gets a 200.

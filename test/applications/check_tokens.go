@@ -21,7 +21,8 @@ func nameOf(user int) string { return fmt.Sprint("user-", user) }
 
 var tokens = check{
 	name: "keys of a JWT issuer",
-	rows: []string{"requests or their identities in 5 reloads", "users of a new key after a minute", "requests in a reload while the issuer is down"},
+	rows: []string{"requests or their identities in 5 reloads", "users of a new key after a minute",
+		"requests in a reload while the issuer is down"},
 	config: `
   - filters: [jwt: { issuer: "https://id.example", audience: api, keys: "http://{helper}/keys", pool: helper, claims: { x-user: sub } }]
     pool: app` + twoPools,
@@ -56,14 +57,16 @@ func (t *setup) issue(id string) (public string, request func(user int) error, e
 	}
 	var signed [visitors]string
 	for user := range signed {
-		token := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"iss": "https://id.example", "aud": "api", "sub": nameOf(user), "exp": time.Now().Add(time.Hour).Unix()})
+		token := jwt.NewWithClaims(jwt.SigningMethodRS256,
+			jwt.MapClaims{"iss": "https://id.example", "aud": "api", "sub": nameOf(user), "exp": time.Now().Add(time.Hour).Unix()})
 		token.Header["kid"] = id
 		signed[user], err = token.SignedString(key)
 		if err != nil {
 			return "", nil, err
 		}
 	}
-	public = fmt.Sprintf(`{"kty": "RSA", "alg": "RS256", "kid": %q, "e": "AQAB", "n": %q}`, id, base64.RawURLEncoding.EncodeToString(key.N.Bytes()))
+	public = fmt.Sprintf(`{"kty": "RSA", "alg": "RS256", "kid": %q, "e": "AQAB", "n": %q}`,
+		id, base64.RawURLEncoding.EncodeToString(key.N.Bytes()))
 	return public, func(user int) error {
 		return t.get(http.Header{"Authorization": {"Bearer " + signed[user]}}).is(200, nameOf(user))
 	}, nil

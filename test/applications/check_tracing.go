@@ -19,7 +19,8 @@ import (
 
 var tracing = check{
 	name: "tracing",
-	rows: []string{"spans in 5 reloads", "spans while the collector responds with 503 for 1 s", "spans of the last requests before SIGTERM"},
+	rows: []string{"spans in 5 reloads", "spans while the collector responds with 503 for 1 s",
+		"spans of the last requests before SIGTERM"},
 	config: `
   - pool: app
 pools: { app: { backends: ["{origin}"] } }

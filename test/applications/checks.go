@@ -141,7 +141,9 @@ func (t *setup) fiveReloads() (err error) {
 
 func clientAt(address string) *http.Client {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(address)}}
-	return &http.Client{Timeout: 20 * time.Second, Transport: &http.Transport{DialContext: dialer.DialContext, MaxIdleConnsPerHost: 2 * visitors}}
+	return &http.Client{
+		Timeout: 20 * time.Second, Transport: &http.Transport{DialContext: dialer.DialContext, MaxIdleConnsPerHost: 2 * visitors},
+	}
 }
 
 // serve runs an HTTP server until the end of the check.

@@ -36,7 +36,8 @@ func (r *report) add(e event, actions []action) {
 			r.total[a.Kind]++
 			if a.Kind != "" {
 				kinds[a.Kind]++
-				fmt.Printf("  %s %s: %s (%s) %s\n", time.UnixMilli(a.Began).Format("15:04:05.000"), g.name, a.Kind, a.took(), strings.TrimSpace(a.Detail))
+				fmt.Printf("  %s %s: %s (%s) %s\n",
+					time.UnixMilli(a.Began).Format("15:04:05.000"), g.name, a.Kind, a.took(), strings.TrimSpace(a.Detail))
 			}
 		}
 		var cell []string

@@ -47,14 +47,16 @@ func (s *site) start(ctx context.Context) (err error) {
 	}
 	ca := certtest.New("applications")
 	pair := ca.Issue(time.Hour, "site", "shop.example", "id.example", "api.example", "db.example")
-	if err := errors.Join(pair.Write(s.Dir, "site"), os.WriteFile(filepath.Join(s.Dir, "ca.pem"), ca.PEM(), 0o644), s.startServers(ctx)); err != nil {
+	if err := errors.Join(pair.Write(s.Dir, "site"), os.WriteFile(filepath.Join(s.Dir, "ca.pem"), ca.PEM(), 0o644),
+		s.startServers(ctx)); err != nil {
 		return err
 	}
 	for i, n := range lan.Nodes {
 		if _, err := s.Join(n, i+1); err != nil {
 			return err
 		}
-		settings := fmt.Sprintf("announce: { l2: { interfaces: [eth0] } }\ncache: { memory: 32MiB }\nlog: { access: %s/%s-access.log }", s.Dir, n)
+		settings := fmt.Sprintf("announce: { l2: { interfaces: [eth0] } }\ncache: { memory: 32MiB }\nlog: { access: %s/%s-access.log }",
+			s.Dir, n)
 		if err := errors.Join(s.Install(n, i+1, settings), s.PowerOn(n)); err != nil {
 			return err
 		}
@@ -69,7 +71,8 @@ func (s *site) startServers(ctx context.Context) error {
 	if err := s.startPostgres(ctx); err != nil {
 		return err
 	}
-	if err := errors.Join(s.startEtcd(ctx), s.serve(ctx, "id", 3000, "node", "id.js"), s.serve(ctx, "oauth2-proxy", 4180, "./oauth2-proxy", "--config", "oauth2-proxy.cfg")); err != nil {
+	if err := errors.Join(s.startEtcd(ctx), s.serve(ctx, "id", 3000, "node", "id.js"),
+		s.serve(ctx, "oauth2-proxy", 4180, "./oauth2-proxy", "--config", "oauth2-proxy.cfg")); err != nil {
 		return err
 	}
 	return errors.Join(s.startShop(ctx, 1), s.startShop(ctx, 2), s.startShop(ctx, 4), s.register("put", 1), s.register("put", 2))
@@ -83,7 +86,9 @@ func (s *site) startPostgres(ctx context.Context) error {
 		os.WriteFile(filepath.Join(data, "pg_hba.conf"), []byte("host all all samenet trust\n"), 0o600)); err != nil {
 		return err
 	}
-	if err := s.serve(ctx, "postgres", 5432, "setpriv", append(strings.Fields(unprivileged), s.postgres+"/postgres", "-F", "-D", data, "-k", data, "-h", servers)...); err != nil {
+	if err := s.serve(ctx, "postgres", 5432,
+		"setpriv", append(strings.Fields(unprivileged), s.postgres+
+			"/postgres", "-F", "-D", data, "-k", data, "-h", servers)...); err != nil {
 		return err
 	}
 	const tables = "create table orders (id int primary key); create table messages (id serial, author text, text text unique)"
@@ -91,7 +96,8 @@ func (s *site) startPostgres(ctx context.Context) error {
 }
 
 func (s *site) startEtcd(ctx context.Context) error {
-	return s.serve(ctx, "etcd", 2379, "etcd", "--data-dir", filepath.Join(s.Dir, "etcd"), "--listen-client-urls", etcd, "--advertise-client-urls", etcd)
+	return s.serve(ctx, "etcd", 2379, "etcd", "--data-dir", filepath.Join(s.Dir, "etcd"), "--listen-client-urls",
+		etcd, "--advertise-client-urls", etcd)
 }
 
 func (s *site) startShop(ctx context.Context, instance int) error {

@@ -179,7 +179,8 @@ func send(signal syscall.Signal, pids map[string]int, names []string) (err error
 func fillPorts(percent int) action {
 	return func(ctx context.Context, s *site) (err error) {
 		for _, name := range nodes {
-			err = errors.Join(err, lan.Command(s.Bridge, "tc", "qdisc add dev %s root handle 1: tbf rate %dmbit burst 4k limit 99k", name, portRate),
+			err = errors.Join(err,
+				lan.Command(s.Bridge, "tc", "qdisc add dev %s root handle 1: tbf rate %dmbit burst 4k limit 99k", name, portRate),
 				lan.Command(s.Bridge, "tc", "qdisc add dev %s parent 1:1 pfifo limit 50", name))
 		}
 		rate := portRate * 1e6 * percent / 100

@@ -67,7 +67,8 @@ func run(ctx context.Context) error {
 			return fmt.Errorf("%s: %w", mode, err)
 		}
 	}
-	line := fmt.Sprintf("%d faults of all nodes: 0 withdrawals, 0 moved flows, %d failed connections against %d in the twin", sum.faults, sum.failed, sum.failedInTwin)
+	line := fmt.Sprintf("%d faults of all nodes: 0 withdrawals, 0 moved flows, %d failed connections against %d in the twin",
+		sum.faults, sum.failed, sum.failedInTwin)
 	if float64(sum.failed) > maxRatio*float64(sum.failedInTwin) {
 		return errors.New(line)
 	}

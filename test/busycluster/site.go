@@ -123,7 +123,8 @@ func (s *site) addRouter() (err error) {
 	end := func(in *l4test.Namespace, name, address string) l4test.End {
 		return l4test.End{In: in, Name: name, Address: []netip.Prefix{netip.MustParsePrefix(address)}}
 	}
-	err = errors.Join(s.router.Router(), s.Network.Connect(end(s.router, "client", "10.91.0.254/24"), end(s.client, "eth0", "10.91.0.100/24"), 1500),
+	err = errors.Join(s.router.Router(),
+		s.Network.Connect(end(s.router, "client", "10.91.0.254/24"), end(s.client, "eth0", "10.91.0.100/24"), 1500),
 		lan.Command(s.client, "ip", "route add default via 10.91.0.254"))
 	switch {
 	case err != nil, s.mode == "arp":
@@ -163,7 +164,8 @@ func (s *site) addBackend() error {
 	})}
 	s.cleanups = append(s.cleanups, stop, func() { side.Close() })
 	return errors.Join(lan.Command(host, "ip", "route add default via "+gateway),
-		lan.Command(host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/agent --run-dir %s/agent", s.vip(), s.Pins(), s.Dir),
+		lan.Command(host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/agent --run-dir %s/agent",
+			s.vip(), s.Pins(), s.Dir),
 		host.Do(func() error {
 			l, err := net.Listen("tcp4", fmt.Sprint(":", sidePort))
 			if err == nil {

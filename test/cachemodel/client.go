@@ -128,10 +128,13 @@ func (c *client) transfer(ctx context.Context, x *exchange, watchdog *time.Timer
 
 // describe returns the lines that follow a violation.
 func (x *exchange) describe() string {
-	text := fmt.Sprintf("\n    request at %s: %s %s%s to node %d over %v, %v, %d bytes per read\n    resource: %+v, versions %d to %d permitted",
-		x.began.Format("15:04:05.000"), x.method, x.url(), x.query, x.node, x.protocol, x.header, x.step, x.traits, x.oldest, x.version.Load())
+	text := fmt.Sprintf("\n    request at %s: %s %s%s to node %d over %v, %v, %d bytes per read\n    resource: %+v, "+
+		"versions %d to %d permitted",
+		x.began.Format("15:04:05.000"), x.method, x.url(), x.query, x.node, x.protocol, x.header,
+		x.step, x.traits, x.oldest, x.version.Load())
 	if x.response != nil {
 		text += fmt.Sprintf("\n    response: %d %v", x.response.StatusCode, x.response.Header)
 	}
-	return text + fmt.Sprintf("\n    end after %v: %d bytes, error %v", time.Since(x.began).Round(100*time.Microsecond), len(x.body), x.err) + x.history(x.began)
+	return text + fmt.Sprintf("\n    end after %v: %d bytes, error %v",
+		time.Since(x.began).Round(100*time.Microsecond), len(x.body), x.err) + x.history(x.began)
 }

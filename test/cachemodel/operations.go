@@ -47,7 +47,8 @@ func (c *client) randomResource() *resource {
 
 // plain returns the GET of a stranger.
 func (c *client) plain(r *resource) request {
-	return request{resource: r, method: http.MethodGet, header: http.Header{}, node: c.random.IntN(c.nodes), link: c.random.IntN(linksPerNode),
+	return request{resource: r, method: http.MethodGet, header: http.Header{}, node: c.random.IntN(c.nodes),
+		link:     c.random.IntN(linksPerNode),
 		protocol: pick(c.random, http1, http1, http1, http1, http1, http1, http1, http2, http2Narrow, http3)}
 }
 

@@ -104,7 +104,8 @@ func newSite(nodes int) *site {
 	s.large = group(80, between(sliceSize-maxGrowth, 5*sliceSize))
 	s.large = append(s.large, group(2, fixed(traits{policy: public, validator: strong, size: 5 << 20}))...) // stored only in ranges
 	s.revalidated = group(16, fixed(traits{policy: mixed, validator: strong, size: 200}))
-	s.zipped = group(16, fixed(traits{policy: public, validator: lastModified, size: 50 << 10, chunked: true, compressed: true, faulty: true}))
+	s.zipped = group(16,
+		fixed(traits{policy: public, validator: lastModified, size: 50 << 10, chunked: true, compressed: true, faulty: true}))
 	s.unstored = group(16, fixed(traits{policy: private, validator: none, size: 1 << 20}))
 	s.unrepeatable = group(16, fixed(traits{policy: public, validator: weak, size: 2 << 20, dynamic: true}))
 	s.filler = group(1, fixed(traits{policy: public, validator: strong, size: 1 << 20}))

@@ -132,8 +132,11 @@ func judgeCold(names []string, results map[string][]spread) verdict {
 	limit := max(firstByteLimit, medians["direct"].firstMedian) // a busy machine delays all clients
 	return verdict{
 		ok: own.fetches == 1 && own.firstMedian <= limit && own.firstMax <= peer.firstMax && own.last <= peer.last,
-		text: fmt.Sprintf("%d fetch for %d clients; first byte %.1f ms after the origin's (limit %.0f, or that of clients without a proxy, %.1f), at the slowest client %.1f (Varnish %.1f); last client %.1f ms after its end (Varnish %.1f)",
-			own.fetches, coldClients, ms(own.firstMedian), ms(firstByteLimit), ms(medians["direct"].firstMedian), ms(own.firstMax), ms(peer.firstMax), ms(own.last), ms(peer.last)),
+		text: fmt.Sprintf("%d fetch for %d clients; first byte %.1f ms after the origin's (limit %.0f, "+
+			"or that of clients without a proxy, %.1f), at the slowest client %.1f (Varnish %.1f); "+
+			"last client %.1f ms after its end (Varnish %.1f)",
+			own.fetches, coldClients, ms(own.firstMedian), ms(firstByteLimit), ms(medians["direct"].firstMedian),
+			ms(own.firstMax), ms(peer.firstMax), ms(own.last), ms(peer.last)),
 	}
 }
 

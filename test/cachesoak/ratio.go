@@ -30,7 +30,8 @@ const (
 // and loses workers. A request is a hit if the origin does not get it.
 func ratio(p plan) (verdict, error) {
 	trace := newTrace(p.objects, p.requests)
-	fmt.Printf("%d requests for %d objects, %d MiB\n%-10s %10s %7s %14s\n", len(trace), p.objects, ratioMemory, "", "hit ratio", "failed", "largest files")
+	fmt.Printf("%d requests for %d objects, %d MiB\n%-10s %10s %7s %14s\n",
+		len(trace), p.objects, ratioMemory, "", "hit ratio", "failed", "largest files")
 	disturbed := lbd
 	disturbed.Name = "disturbed"
 	events := map[string]plan{disturbed.Name: p}

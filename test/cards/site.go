@@ -116,7 +116,8 @@ func keepingLink(in *l4test.Namespace, action func() error) error {
 
 func (s *site) startAgent() error {
 	return keepingLink(s.backend, func() error {
-		return lan.Command(s.backend, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/agent --run-dir %s/agent", vip, s.Pins(), s.Dir)
+		return lan.Command(s.backend, s.Binary(),
+			"agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/agent --run-dir %s/agent", vip, s.Pins(), s.Dir)
 	})
 }
 

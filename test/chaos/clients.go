@@ -51,7 +51,8 @@ func (d dialer) connect() (net.Conn, line, error) {
 // secured begins TLS. Without roots it trusts each certificate.
 func secured(protocol string, roots *x509.CertPool) func(net.Conn) (net.Conn, error) {
 	return func(c net.Conn) (net.Conn, error) {
-		t := tls.Client(c, &tls.Config{ServerName: domain, RootCAs: roots, InsecureSkipVerify: roots == nil, NextProtos: []string{protocol}})
+		t := tls.Client(c,
+			&tls.Config{ServerName: domain, RootCAs: roots, InsecureSkipVerify: roots == nil, NextProtos: []string{protocol}})
 		return t, t.Handshake()
 	}
 }
@@ -234,7 +235,8 @@ func (s *shared) get() (*http.ClientConn, line, error) {
 	c.SetDeadline(time.Time{})
 	s.line = n
 	given := func(context.Context, string, string) (net.Conn, error) { return c, nil }
-	s.conn, err = (&http.Transport{ForceAttemptHTTP2: true, DialTLSContext: given}).NewClientConn(context.Background(), "https", s.dialer.address)
+	s.conn, err = (&http.Transport{ForceAttemptHTTP2: true, DialTLSContext: given}).NewClientConn(context.Background(),
+		"https", s.dialer.address)
 	if err == nil && !s.ever {
 		s.tally.here.Add(1)
 		s.ever = true
@@ -265,7 +267,8 @@ func (s *shared) ask(n int) {
 
 // unbegun reports whether an error proves that the request was not processed.
 func unbegun(err error) bool {
-	for _, text := range []string{"client conn not usable", "graceful shutdown GOAWAY", "force closed via ClientConn.Close", "REFUSED_STREAM"} {
+	for _, text := range []string{"client conn not usable", "graceful shutdown GOAWAY",
+		"force closed via ClientConn.Close", "REFUSED_STREAM"} {
 		if strings.Contains(err.Error(), text) {
 			return true
 		}

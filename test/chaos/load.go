@@ -210,7 +210,8 @@ func (l *load) ended(t *tally, n line, err error) {
 	default:
 		t.failed.Add(1)
 	}
-	err = fmt.Errorf("%s: port %d, open for %v: %w", time.Now().Format("15:04:05.000"), n.port, time.Since(n.opened).Round(time.Millisecond), err)
+	err = fmt.Errorf("%s: port %d, open for %v: %w",
+		time.Now().Format("15:04:05.000"), n.port, time.Since(n.opened).Round(time.Millisecond), err)
 	fmt.Fprintln(failures, t.name, err)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -264,9 +265,11 @@ func (l *load) sumOf(prefix string) (s total) {
 // report prints the result, and returns whether only permitted failures occurred.
 func (l *load) report(w io.Writer, took time.Duration) bool {
 	ok := true
-	fmt.Fprintf(w, "\n%-16s %8s %9s %7s %6s %13s %14s  (%s)\n", "clients", "number", "sent", "failed", "wrong", "closed by it", "explained", took.Round(time.Second))
+	fmt.Fprintf(w, "\n%-16s %8s %9s %7s %6s %13s %14s  (%s)\n",
+		"clients", "number", "sent", "failed", "wrong", "closed by it", "explained", took.Round(time.Second))
 	for _, t := range l.kinds {
-		fmt.Fprintf(w, "%-16s %8d %9d %7d %6d %13d %14d\n", t.name, t.clients, t.sent.Load(), t.failed.Load(), t.wrong.Load(), t.closed.Load(), t.excused.Load())
+		fmt.Fprintf(w, "%-16s %8d %9d %7d %6d %13d %14d\n",
+			t.name, t.clients, t.sent.Load(), t.failed.Load(), t.wrong.Load(), t.closed.Load(), t.excused.Load())
 		for _, err := range t.first {
 			fmt.Fprintf(w, "  %v\n", err)
 		}
@@ -277,6 +280,7 @@ func (l *load) report(w io.Writer, took time.Duration) bool {
 		ok = ok && t.failed.Load() == 0 && t.wrong.Load() == 0 && !wasClosed
 	}
 	s := l.sum()
-	fmt.Fprintf(w, "requests sent %d, failed %d, wrong %d, connections closed %d, explained %d\n", s.sent, s.failed, s.wrong, s.closed, s.excused)
+	fmt.Fprintf(w, "requests sent %d, failed %d, wrong %d, connections closed %d, explained %d\n",
+		s.sent, s.failed, s.wrong, s.closed, s.excused)
 	return ok
 }

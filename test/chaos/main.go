@@ -151,8 +151,10 @@ func run(s subject, p plan, seed uint64) (ok bool, err error) {
 			select {} // the failures after an interrupt do not count
 		}
 		after := l.sum()
-		fmt.Printf("%s %6.1fs %3d %-40s %6.0f ms, %d sent, %d failed, %d wrong, %d closed, %d of a killed worker\n", began.Add(at).Format("15:04:05.000"), at.Seconds(), i+1, e.what, (time.Since(began)-at).Seconds()*1e3,
-			after.sent-before.sent, after.failed-before.failed, after.wrong-before.wrong, after.closed-before.closed, after.excused-before.excused)
+		fmt.Printf("%s %6.1fs %3d %-40s %6.0f ms, %d sent, %d failed, %d wrong, %d closed, %d of a killed worker\n",
+			began.Add(at).Format("15:04:05.000"), at.Seconds(), i+1, e.what, (time.Since(began)-at).Seconds()*1e3,
+			after.sent-before.sent, after.failed-before.failed, after.wrong-before.wrong, after.closed-before.closed,
+			after.excused-before.excused)
 		if err != nil {
 			l.end()
 			l.report(os.Stdout, time.Since(began))

@@ -120,7 +120,10 @@ func (s *peer) workers() int {
 }
 
 func (s *peer) settle() error {
-	if poll.Until(settleTime, 20*time.Millisecond, func() bool { pid := s.pid(); return pid > 0 && len(rig.Children(pid)) == s.workers() }) {
+	if poll.Until(settleTime, 20*time.Millisecond, func() bool {
+		pid := s.pid()
+		return pid > 0 && len(rig.Children(pid)) == s.workers()
+	}) {
 		return nil
 	}
 	return fmt.Errorf("not %d workers within %v but %v", s.workers(), settleTime, rig.Children(s.pid()))

@@ -52,7 +52,10 @@ func runSoak(lbd string, packages []string, length time.Duration, seed uint64, r
 		return false, err
 	}
 	fmt.Printf("seed %d\n", seed)
-	s := &soak{soakSite: new(soakSite), load: newLoad(), random: rand.New(rand.NewPCG(seed, 0)), packages: [2]string(packages), versions: map[*node]int{}}
+	s := &soak{
+		soakSite: new(soakSite), load: newLoad(), random: rand.New(rand.NewPCG(seed, 0)), packages: [2]string(packages),
+		versions: map[*node]int{},
+	}
 	end := sync.OnceValue(func() error { return s.close(results) })
 	rig.EndOnInterrupt(func() { end() })
 	defer func() { err = errors.Join(err, end()) }()
@@ -80,7 +83,8 @@ func runSoak(lbd string, packages []string, length time.Duration, seed uint64, r
 	if err = errors.Join(err, samples.plot(results), samples.compare(os.Stdout, length/quarters)); err != nil || !ok {
 		return false, errors.Join(err, fmt.Errorf("the soak failed; the logs are in %s", results))
 	}
-	fmt.Printf("held: %d exchanges in %v, no wrong byte, no failure that the schedule does not explain, no growth\n", s.load.sum().sent, length)
+	fmt.Printf("held: %d exchanges in %v, no wrong byte, no failure that the schedule does not explain, no growth\n",
+		s.load.sum().sent, length)
 	return true, nil
 }
 
@@ -95,7 +99,8 @@ func (s *soak) follow(began time.Time, length time.Duration) error {
 			if err := errors.Join(s.verifyNoRestart(), e.do(), s.awaitNodes()); err != nil {
 				return fmt.Errorf("%s: %w", e.what, err)
 			}
-			fmt.Printf("%s %8v  %-34s %5.1f s  %+v\n", at.Format(time.TimeOnly), at.Sub(began).Round(time.Second), e.what, time.Since(at).Seconds(), s.load.sum())
+			fmt.Printf("%s %8v  %-34s %5.1f s  %+v\n",
+				at.Format(time.TimeOnly), at.Sub(began).Round(time.Second), e.what, time.Since(at).Seconds(), s.load.sum())
 		}
 	}
 	time.Sleep(time.Until(began.Add(length)))

@@ -45,7 +45,8 @@ func (s *soak) startClients() {
 	l.clients(tallyOf("tls", true), 6, soakPace, h1, ending(10, pipelined("calm")))
 	l.clients(tallyOf("cached", true), 6, soakPace, web, ending(200, func(k *talk) error { return k.send(cached()) }))
 	l.http2(tallyOf("http2", true), 8, 3, soakPace, h2, requests("calm"))
-	l.http3(tallyOf("http3", false), 6, 200, soakPace, netip.MustParseAddrPort(at(443))) // endless ones would gather at the node that never restarts
+	// endless ones would gather at the node that never restarts
+	l.http3(tallyOf("http3", false), 6, 200, soakPace, netip.MustParseAddrPort(at(443)))
 	l.clients(tallyOf("slow", true), 6, soakPace, dialer{web.address, slowed}, ending(1, func(k *talk) error { return k.send(large()) }))
 	l.clients(tallyOf("aborting", false), 2, soakPace, web, (*talk).abort)
 	l.clients(tallyOf("no handshake", false), 1, soakPace, dialer{at(443), nil}, (*talk).abort)

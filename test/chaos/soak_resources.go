@@ -141,7 +141,8 @@ func (all samples) plot(dir string) error {
 	for node, samples := range all {
 		table := fmt.Appendf(nil, "# minutes\t%s\n", strings.Join(resourceNames[:], "\t"))
 		for _, s := range samples {
-			table = fmt.Appendf(table, "%.2f\t%.1f\t%.0f\t%.0f\t%.0f\n", s.at.Minutes(), s.resources[0], s.resources[1], s.resources[2], s.resources[3])
+			table = fmt.Appendf(table, "%.2f\t%.1f\t%.0f\t%.0f\t%.0f\n",
+				s.at.Minutes(), s.resources[0], s.resources[1], s.resources[2], s.resources[3])
 		}
 		errs = append(errs, os.WriteFile(filepath.Join(dir, node+".tsv"), table, 0o644))
 	}
@@ -149,7 +150,8 @@ func (all samples) plot(dir string) error {
 set xlabel "minutes"; set yrange [0:]; set grid; set key bottom right horizontal
 `
 	for i, name := range resourceNames {
-		script += fmt.Sprintf("set title %q; plot for [node in %q] node.'.tsv' using 1:%d with lines title node\n", name, strings.Join(lan.Nodes, " "), i+2)
+		script += fmt.Sprintf("set title %q; plot for [node in %q] node.'.tsv' using 1:%d with lines title node\n",
+			name, strings.Join(lan.Nodes, " "), i+2)
 	}
 	gnuplot := exec.Command("gnuplot")
 	gnuplot.Dir, gnuplot.Stdin = dir, strings.NewReader(script)

@@ -257,7 +257,8 @@ func (s *soakSite) addBackend(host int) (err error) {
 		return err
 	}
 	return errors.Join(b.serveCalm(), b.serveFaulty(), b.serveEcho(), b.echoDatagrams(b.address),
-		lan.Command(b.host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/%s --run-dir %s/%[3]s", vip, s.Pins(), name, s.Dir),
+		lan.Command(b.host, s.Binary(), "agent -i eth0 --vip %s --from 10.88.0.0/24 --pins %s/%s --run-dir %s/%[3]s",
+			vip, s.Pins(), name, s.Dir),
 		b.echoDatagrams(vip))
 }
 

@@ -48,8 +48,9 @@ func mariaDB(s *site) {
 	start := func(name, address, more string) func() {
 		options := ` --no-defaults --basedir="$(dirname "$(command -v mariadbd)")/.." --user=root --innodb-log-file-size=4M --datadir=$PWD/` + name
 		s.do("mariadb-install-db" + options + " --skip-test-db --force")
-		c := s.serve(name, fmt.Sprintf("mariadbd%s --socket=$PWD/%s.sock --bind-address=%s --init-file=$PWD/init.sql --max-connect-errors=3 %s",
-			options, name, address, more))
+		c := s.serve(name,
+			fmt.Sprintf("mariadbd%s --socket=$PWD/%s.sock --bind-address=%s --init-file=$PWD/init.sql --max-connect-errors=3 %s",
+				options, name, address, more))
 		s.await("cat "+name+".log", "ready for connections")
 		return func() { s.kill(c) }
 	}

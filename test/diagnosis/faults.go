@@ -28,8 +28,10 @@ func (s *site) faults() []fault {
 			"status", `on edge-2: backend slow/` + backendAt(0) + ` is slow`},
 		{"a full queue", func(ctx context.Context) error { s.visit(ctx, 1, "/narrow", 20); return nil },
 			"status", `on edge-2: pool narrow is overloaded`},
-		{"a client that distrusts the CA", s.distrust, "why", `edge-2 +1 +10\.88\.0\.100 +TLS handshake shop\.example .*does not trust the CA`},
-		{"a node with another configuration", s.deployToOneNode, "status", `configuration of edge-2 differs from that of this node in routes`},
+		{"a client that distrusts the CA", s.distrust, "why",
+			`edge-2 +1 +10\.88\.0\.100 +TLS handshake shop\.example .*does not trust the CA`},
+		{"a node with another configuration", s.deployToOneNode, "status",
+			`configuration of edge-2 differs from that of this node in routes`},
 		{"a scraper", s.scrape, "top clients --limit 1", scraper + ` +\d{5} `},
 		{"a banned client", func(context.Context) error { return s.involved().Ctl("ban", "add", scraper, "--reason", "scraper") },
 			"explain http://shop.example/ --from " + scraper + ":40000", `is banned until .* on edge-2: scraper`},
@@ -41,7 +43,8 @@ func (s *site) faults() []fault {
 // distrust runs curl, which lacks the CA. Then another host sends more garbage than the list has room for.
 func (s *site) distrust(ctx context.Context) error {
 	const unknownCA = 60 // exit status of curl
-	err := s.visitor.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "--resolve", "shop.example:443:10.88.0.2", "https://shop.example/").Run)
+	err := s.visitor.Do(exec.CommandContext(ctx, "curl", "-s", "--noproxy", "*", "--resolve", "shop.example:443:10.88.0.2",
+		"https://shop.example/").Run)
 	if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != unknownCA {
 		return errors.Join(errors.New("curl did not reject the certificate"), err)
 	}

@@ -60,7 +60,8 @@ func (s *site) prove(ctx context.Context, healthy time.Duration) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	fmt.Printf("held: no problem in %v with %d deploys; one command named each of %d causes within %v\n", healthy, deploys, len(faults), namedWithin)
+	fmt.Printf("held: no problem in %v with %d deploys; one command named each of %d causes within %v\n",
+		healthy, deploys, len(faults), namedWithin)
 	return nil
 }
 

@@ -66,7 +66,8 @@ func newSite(lbd string) (s *site, err error) {
 		return s, err
 	}
 	disk := filepath.Join(s.involved().Dir, "data")
-	if err := errors.Join(os.MkdirAll(disk, 0o755), syscall.Mount("none", disk, "tmpfs", 0, fmt.Sprint("mode=755,size=", diskSize))); err != nil {
+	if err := errors.Join(os.MkdirAll(disk, 0o755),
+		syscall.Mount("none", disk, "tmpfs", 0, fmt.Sprint("mode=755,size=", diskSize))); err != nil {
 		return s, err
 	}
 	s.disk = disk

@@ -99,7 +99,8 @@ func (s *site) prove(ctx context.Context) (err error) {
 	if len(failed) > 0 {
 		return fmt.Errorf("%d of %d steps failed: %s", len(failed), len(failed)+len(held), strings.Join(failed, "; "))
 	}
-	fmt.Printf("no connection lost unless its node died, the VIP answered within %s, and the CA got one order per certificate in %d steps\n", answerLimit, len(held))
+	fmt.Printf("no connection lost unless its node died, the VIP answered within %s, "+
+		"and the CA got one order per certificate in %d steps\n", answerLimit, len(held))
 	return nil
 }
 

@@ -47,10 +47,13 @@ func (s *natSite) prove(ctx context.Context, lbd, other string) error {
 		{"ECMP reorders the nodes", func() error { return s.spread(3, 1, 2) }, nil},
 		{"a backend is added", func() error { return s.apply(7001, 7002, 7003) }, nil},
 		{"a backend drains", func() error {
-			return s.drain(last, func(e l4test.Echo) bool { return e.Server.String() == "10.88.0.200:7001" }, "backend", "drain", "v4/10.88.0.200:7001")
+			return s.drain(last, func(e l4test.Echo) bool { return e.Server.String() == "10.88.0.200:7001" },
+				"backend", "drain", "v4/10.88.0.200:7001")
 		}, nil},
 		{"a backend is removed", func() error { return s.apply(7002, 7003) }, func(f lostFlow) bool { return f.Server.Port() == 7001 }},
-		{"a node drains, ECMP omits it", func() error { return errors.Join(s.spread(1, 2), s.drain(last, atLastNode, "node", "drain")) }, nil},
+		{"a node drains, ECMP omits it", func() error {
+			return errors.Join(s.spread(1, 2), s.drain(last, atLastNode, "node", "drain"))
+		}, nil},
 		{"the node returns", func() error { return errors.Join(last.lbd.Ctl("node", "undrain"), s.spread(2, 3, 1)) }, nil},
 		{"all nodes are upgraded", func() error { return s.upgradeTo(lbd) }, nil},
 		{"the same with other maps", func() error { return s.upgradeTo(other) }, nil},
@@ -107,8 +110,12 @@ func (s *natSite) connect() error {
 	}
 	near := []netip.Prefix{netip.MustParsePrefix("198.51.100.1/24"), netip.MustParsePrefix("2001:db8:1::1/64")}
 	far := []netip.Prefix{netip.MustParsePrefix("198.51.100.2/24"), netip.MustParsePrefix("2001:db8:1::2/64")}
-	errs := []error{s.client.Router(), s.Network.Connect(l4test.End{In: s.client, Name: "visitor", Address: near}, l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500)}
-	for number, ns := range map[int]*l4test.Namespace{1: s.nodes[0].Namespace, 2: s.nodes[1].Namespace, 3: s.nodes[2].Namespace, 100: s.client, backendHost: host} {
+	errs := []error{s.client.Router(),
+		s.Network.Connect(l4test.End{In: s.client, Name: "visitor", Address: near},
+			l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500)}
+	for number, ns := range map[int]*l4test.Namespace{
+		1: s.nodes[0].Namespace, 2: s.nodes[1].Namespace, 3: s.nodes[2].Namespace, 100: s.client, backendHost: host,
+	} {
 		errs = append(errs, lan.Command(ns, "ip", "address add fd88::%d/64 dev eth0 nodad", number))
 	}
 	for version, gateway := range lanAddresses(100) {
@@ -146,7 +153,8 @@ func (s *natSite) apply(ports ...uint16) error {
 		}
 		pools += fmt.Sprintf("  %s: { check: { tcp: true }, backends: [%s] }\n", name, strings.Join(backends, ", "))
 		for _, protocol := range []string{"tcp", "udp"} {
-			services += fmt.Sprintf("  %s-%s: { bind: %q, protocol: %[1]s, forward: nat, idle_timeout: 8s, pool: %[2]s }\n", protocol, name, natVIPs[version])
+			services += fmt.Sprintf("  %s-%s: { bind: %q, protocol: %[1]s, forward: nat, idle_timeout: 8s, pool: %[2]s }\n",
+				protocol, name, natVIPs[version])
 		}
 	}
 	return s.Apply(services + pools)

@@ -58,7 +58,9 @@ func startNATLoad(from *l4test.Namespace) *natLoad {
 }
 
 // runFlow uses one flow until it ends, and returns it as it was at the last success.
-func (l *natLoad) runFlow(ctx context.Context, from *l4test.Namespace, client int, network string, vip netip.AddrPort) (last l4test.Echo, err error) {
+func (l *natLoad) runFlow(
+	ctx context.Context, from *l4test.Namespace, client int, network string, vip netip.AddrPort,
+) (last l4test.Echo, err error) {
 	e, err := from.DialEcho(network, vip, natTimeout)
 	if err != nil {
 		return last, err

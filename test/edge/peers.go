@@ -92,7 +92,8 @@ var stacks = []stack{
 
 // compare runs the same events with each stack, and prints a table.
 func compare(ctx context.Context, lbd, lbctl string) error {
-	fmt.Println("| lost connections, refused ones, longest time without a response | the active node dies | it drains | all nodes are upgraded |\n|---|---|---|---|")
+	fmt.Println("| lost connections, refused ones, longest time without a response | the active node dies | it drains | " +
+		"all nodes are upgraded |\n|---|---|---|---|")
 	var errs []error
 	for i := range stacks {
 		var results []string

@@ -39,7 +39,8 @@ func proveRouters(ctx context.Context, lbd, lbctl string, routers []string) erro
 		}
 	}
 	if errs == nil {
-		fmt.Printf("no connection lost unless its node died, no packet to a dead node after %s, and no route changed in %d upgrades\n", trafficLimit, repeats)
+		fmt.Printf("no connection lost unless its node died, no packet to a dead node after %s, and no route changed in %d upgrades\n",
+			trafficLimit, repeats)
 	}
 	return errors.Join(errs...)
 }
@@ -119,7 +120,8 @@ func (t *trial) die(ctx context.Context, how string, end func(*node) error) (str
 	if longest > trafficLimit {
 		errs = append(errs, fmt.Errorf("at most %s is permitted", trafficLimit))
 	}
-	return fmt.Sprintf("%s, %d times | last packet to the node after %s", how, deaths, longest.Round(10*time.Millisecond)), errors.Join(errs...)
+	return fmt.Sprintf("%s, %d times | last packet to the node after %s",
+		how, deaths, longest.Round(10*time.Millisecond)), errors.Join(errs...)
 }
 
 // drain drains the nodes in turn. New connections fail if a node rejects them before the router

@@ -153,6 +153,7 @@ func (r *router) hops() (all []string) {
 
 // serve configures the site behind a router by one command.
 func (s *site) serve(ctx context.Context) error {
-	text := fmt.Sprintf("listeners: { web: { bind: %q } }\nroutes: [{ pool: origin }]\npools: { origin: { backends: [%q] } }\n", s.vip+":80", s.origin)
+	text := fmt.Sprintf("listeners: { web: { bind: %q } }\nroutes: [{ pool: origin }]\npools: { origin: { backends: [%q] } }\n",
+		s.vip+":80", s.origin)
 	return errors.Join(s.Apply(text), rig.Until(ctx, startTime, s.ready))
 }

@@ -204,7 +204,9 @@ func (s *site) occupyXDP(node string, broken bool) error {
 	}
 	time.Sleep(9 * time.Second) // for so long, peers offer each SYN to the previous owner first
 	const pass = 2
-	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.XDP, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, pass), asm.Return()}})
+	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Type: ebpf.XDP, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, pass), asm.Return()},
+	})
 	if err != nil {
 		return err
 	}

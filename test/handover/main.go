@@ -34,7 +34,8 @@ func main() {
 	var o options
 	flag.StringVar(&o.proxy, "proxy", "lbd", "lbd; or nginx or haproxy, which are reloaded and get no verdict")
 	flag.StringVar(&o.bin, "bin", "bin", "directory with lbd and lbctl")
-	flag.StringVar(&o.other, "other", "", "directory with the lbd of every second upgrade, which must have the same formats (default: this source with other linker flags)")
+	flag.StringVar(&o.other, "other", "",
+		"directory with the lbd of every second upgrade, which must have the same formats (default: this source with other linker flags)")
 	flag.IntVar(&o.upgrades, "upgrades", 50, "number of upgrades")
 	flag.BoolVar(&o.reload, "reload", false, "reload lbd instead of upgrading it")
 	flag.DurationVar(&o.drain, "drain", 0, "drain.timeout (default: that of lbd)")

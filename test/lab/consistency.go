@@ -234,7 +234,8 @@ func per(lost, of int) string {
 }
 
 func (r *row) String() string {
-	text := fmt.Sprintf("%-38s %8d %6s   %8d %6s   %6d of %-6d %6d ms  %s", r.name, r.lived, per(r.livedLost, r.lived), r.opened, per(r.openedLost, r.opened), r.deadLost, r.dead, r.slowest, strings.Join(r.notes, ", "))
+	text := fmt.Sprintf("%-38s %8d %6s   %8d %6s   %6d of %-6d %6d ms  %s", r.name, r.lived, per(r.livedLost, r.lived),
+		r.opened, per(r.openedLost, r.opened), r.deadLost, r.dead, r.slowest, strings.Join(r.notes, ", "))
 	if r.failed != nil {
 		text += fmt.Sprintf("  FAILED: %v", r.failed)
 	}

@@ -30,8 +30,10 @@ func TestARowCountsByWhoHadTheConnection(t *testing.T) {
 		{"a new one", fail("", 1), row{lived: 1, opened: 9, openedLost: 1, dead: 3}},
 	} {
 		var r row
-		r.add(report{Kinds: map[string]tally{short: {Opened: 9}}, Failures: []failure{c.f}}, began, flows, outcome{died: nodeDied(m, began)})
-		if r.lived != c.want.lived || r.livedLost != c.want.livedLost || r.opened != c.want.opened || r.openedLost != c.want.openedLost || r.dead != c.want.dead || r.deadLost != c.want.deadLost {
+		r.add(report{Kinds: map[string]tally{short: {Opened: 9}}, Failures: []failure{c.f}}, began,
+			flows, outcome{died: nodeDied(m, began)})
+		if r.lived != c.want.lived || r.livedLost != c.want.livedLost || r.opened != c.want.opened ||
+			r.openedLost != c.want.openedLost || r.dead != c.want.dead || r.deadLost != c.want.deadLost {
 			t.Errorf("%s: %+v, want %+v", c.sentence, r, c.want)
 		}
 	}

@@ -37,7 +37,8 @@ func (l *lab) drainNode(ctx context.Context) (r report, verdicts []verdict, err 
 		return r, nil, err
 	}
 	verdicts = append(verdicts,
-		check(drained.Nodes[m.Name] == 0, "%d of %d new connections landed on %s a second later", drained.Nodes[m.Name], drained.all().Opened, m.Name),
+		check(drained.Nodes[m.Name] == 0, "%d of %d new connections landed on %s a second later",
+			drained.Nodes[m.Name], drained.all().Opened, m.Name),
 		check(after[m.Name] == before[m.Name] && before[m.Name] > 0, "%d of its %d streams live on", after[m.Name], before[m.Name]))
 	more, err := l.undrainNode(ctx, &r, m, len(resting))
 	return r, append(append(verdicts, more...), unhurt(r)...), err
@@ -60,7 +61,8 @@ func (l *lab) undrainNode(ctx context.Context, r *report, m machine, resting int
 	r.add(undrained)
 	alive := len(ports(flows, held))
 	return []verdict{
-		check(back == nil && undrained.Nodes[m.Name] > 0, "undrained, it took %d new connections%s", undrained.Nodes[m.Name], because(back)),
+		check(back == nil && undrained.Nodes[m.Name] > 0, "undrained, it took %d new connections%s",
+			undrained.Nodes[m.Name], because(back)),
 		check(alive == resting && resting > 0, "%d of %d connections live on whose ports rest in TIME_WAIT there", alive, resting),
 	}, err
 }

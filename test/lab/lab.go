@@ -42,7 +42,9 @@ const (
 
 // open starts the backends, the nodes and the load's process, and waits until the nodes agree.
 func open(ctx context.Context, w *world, f flags) (*lab, error) {
-	l := &lab{world: w, smoke: f.smoke, echo: f.consistency > 0, lbd: w.path("lbd"), certificate: w.path("site"), proxy: cmp.Or(f.proxy, "lbd")}
+	l := &lab{
+		world: w, smoke: f.smoke, echo: f.consistency > 0, lbd: w.path("lbd"), certificate: w.path("site"), proxy: cmp.Or(f.proxy, "lbd"),
+	}
 	if f.lifetime > 0 {
 		l.smoke, l.echo, l.nat = true, true, true
 	}
@@ -204,5 +206,6 @@ The lab stays up until Ctrl-C. From another shell, as root:
   %[3]s --addr %[4]s status
   %[3]s --addr %[4]s explain 'tcp %[5]s:40000 > %[2]s'
   ls %[6]s   # configurations and logs
-`, filepath.Join(netnsDir, l.namespace(l.byName("client"))), l.VIP, l.node(m).LBCtl, l.node(m).Socket(), l.byName("client").address(), l.dir)
+`, filepath.Join(netnsDir, l.namespace(l.byName("client"))), l.VIP, l.node(m).LBCtl, l.node(m).Socket(),
+		l.byName("client").address(), l.dir)
 }

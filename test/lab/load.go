@@ -127,7 +127,8 @@ type failure struct {
 }
 
 func (f failure) String() string {
-	return fmt.Sprintf("%s %s connection from port %d to %q, %v old, %d answers, last asked %v ago, at %s: %s", f.At.Format("15:04:05.000"), f.Kind, f.Port, f.Node,
+	return fmt.Sprintf("%s %s connection from port %d to %q, %v old, %d answers, last asked %v ago, at %s: %s",
+		f.At.Format("15:04:05.000"), f.Kind, f.Port, f.Node,
 		f.At.Sub(f.Opened).Round(time.Millisecond), f.Answers, f.At.Sub(f.Asked).Round(100*time.Microsecond), f.Stage, f.Error)
 }
 
@@ -285,7 +286,8 @@ func (l *load) fail(f *flow, stage string, err error) {
 	failed := failure{
 		Kind: f.kind, Stage: stage, Node: f.node, Opened: f.opened, At: time.Now(), Error: err.Error(),
 		Answers: f.answers, Asked: f.asked, Port: f.port(), ID: f.id,
-		Reset: errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNREFUSED) || rig.IsReset(err),
+		Reset: errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
+			errors.Is(err, syscall.ECONNREFUSED) || rig.IsReset(err),
 	}
 	t := tally{Failed: 1}
 	if failed.Reset {

@@ -35,7 +35,8 @@ func (l *lab) loseNode(ctx context.Context) (r report, verdicts []verdict, err e
 	if r, err = l.load.take(); err != nil {
 		return r, nil, err
 	}
-	verdicts = append(judgeLoss(r, m.Name, had, died), check(gone == nil, "its peers agreed without it after %v%s", took.Round(100*time.Millisecond), because(gone)))
+	verdicts = append(judgeLoss(r, m.Name, had, died),
+		check(gone == nil, "its peers agreed without it after %v%s", took.Round(100*time.Millisecond), because(gone)))
 	if err := l.restorePower(m); err != nil {
 		return r, verdicts, err
 	}
@@ -47,7 +48,8 @@ func (l *lab) loseNode(ctx context.Context) (r report, verdicts []verdict, err e
 	again, err := l.load.take()
 	r.add(again)
 	return r, append(verdicts,
-		check(back == nil && again.all().Failed == 0 && again.Nodes[m.Name] > 0, "back, it took %d new connections; %d failures%s", again.Nodes[m.Name], again.all().Failed, because(back))), err
+		check(back == nil && again.all().Failed == 0 && again.Nodes[m.Name] > 0,
+			"back, it took %d new connections; %d failures%s", again.Nodes[m.Name], again.all().Failed, because(back))), err
 }
 
 // judgeLoss accepts failures of the dead node's connections only. A connection

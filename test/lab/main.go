@@ -71,9 +71,11 @@ func run(ctx context.Context, args []string) error {
 	set.StringVar(&f.steps, "steps", "abcdefg", "what to visit, in this order; a step may come more than once")
 	set.StringVar(&f.prefix, "prefix", "cirque-lab", "begins the name of every namespace, directory and pin")
 	set.IntVar(&f.consistency, "consistency", 0, "instead of the tour: so many long-lived connections, and what each change costs them")
-	set.IntVar(&f.lifetime, "lifetime", 0, "instead of the tour: so many WebSockets and NAT flows, while other nodes join, drain and return")
+	set.IntVar(&f.lifetime, "lifetime", 0,
+		"instead of the tour: so many WebSockets and NAT flows, while other nodes join, drain and return")
 	set.DurationVar(&f.after, "after", 5*time.Minute, "how long they stay open after the last change")
-	set.StringVar(&f.quic, "quic", "", "instead of the tour: the HTTP/3 connections that each change costs these proxies: lbd nginx haproxy")
+	set.StringVar(&f.quic,
+		"quic", "", "instead of the tour: the HTTP/3 connections that each change costs these proxies: lbd nginx haproxy")
 	set.IntVar(&f.rounds, "rounds", 1, "of the consistency table")
 	set.StringVar(&f.rows, "rows", "", "of a table whose names have this, or this, in them")
 	set.StringVar(&f.other, "other", "bin/lbd-other", "a daemon whose maps are another layout, for the consistency table")

@@ -47,7 +47,8 @@ func whoami(w http.ResponseWriter, r *http.Request, name string) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Origin", name)
 	json.NewEncoder(w).Encode(map[string]any{
-		"origin": name, "host": host, "remote": r.RemoteAddr, "method": r.Method, "url": r.URL.String(), "proto": r.Proto, "header": r.Header,
+		"origin": name, "host": host, "remote": r.RemoteAddr, "method": r.Method, "url": r.URL.String(),
+		"proto": r.Proto, "header": r.Header,
 	})
 }
 

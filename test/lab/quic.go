@@ -117,7 +117,8 @@ func judgeQUIC(column []quicCell) error {
 		return fmt.Errorf("%d of the %d connections of killed owners got no stateless reset", lost-resets, lost)
 	}
 	if len(column) > 0 {
-		fmt.Printf("\nheld: 0 lost and 0 handshakes unanswered; %d of the %d connections of killed owners got a stateless reset\n", resets, lost)
+		fmt.Printf("\nheld: 0 lost and 0 handshakes unanswered; %d of the %d connections of killed owners got a stateless reset\n",
+			resets, lost)
 	}
 	return nil
 }

@@ -96,7 +96,8 @@ func judgeCells(cells map[string]int, slots, opened int) []verdict {
 	even := float64(opened) / float64(slots)
 	return []verdict{
 		check(len(cells) == slots && found == opened, "%d connections found on %d of %d slots:%s", found, len(cells), slots, list.String()),
-		check(found > 0 && float64(least) >= 0.9*even && float64(most) <= 1.1*even, "between %+.1f %% and %+.1f %% of even (%.0f)", 100*(float64(least)/even-1), 100*(float64(most)/even-1), even),
+		check(found > 0 && float64(least) >= 0.9*even && float64(most) <= 1.1*even,
+			"between %+.1f %% and %+.1f %% of even (%.0f)", 100*(float64(least)/even-1), 100*(float64(most)/even-1), even),
 	}
 }
 
@@ -131,7 +132,8 @@ func (l *lab) killWorker(ctx context.Context) (r report, verdicts []verdict, err
 	}
 	r, err = l.load.take()
 	verdicts = judgeKill(r, on, victim.PID, killed)
-	verdicts = append(verdicts, check(back == nil, "worker %s of %s (pid %d) replaced after %v", victim.Name, m.Name, victim.PID, took.Round(time.Millisecond)))
+	verdicts = append(verdicts,
+		check(back == nil, "worker %s of %s (pid %d) replaced after %v", victim.Name, m.Name, victim.PID, took.Round(time.Millisecond)))
 	return r, verdicts, err
 }
 
@@ -189,9 +191,11 @@ func (l *lab) killSupervisor(ctx context.Context) (r report, verdicts []verdict,
 	r.add(again)
 	after, statusErr := l.node(m).Status()
 	verdicts = []verdict{
-		check(dead.Failed == 0, "%d failures while it was dead (%d connections, %d of them on %s)", dead.Failed, dead.Opened, through, m.Name),
+		check(dead.Failed == 0, "%d failures while it was dead (%d connections, %d of them on %s)",
+			dead.Failed, dead.Opened, through, m.Name),
 		check(back == nil && again.all().Failed == 0, "%d failures in its restart%s", again.all().Failed, because(back)),
-		check(slices.Equal(sorted(before.ReadyPIDs()), sorted(after.ReadyPIDs())), "workers adopted: pids %v, before %v", after.ReadyPIDs(), before.ReadyPIDs()),
+		check(slices.Equal(sorted(before.ReadyPIDs()), sorted(after.ReadyPIDs())), "workers adopted: pids %v, before %v",
+			after.ReadyPIDs(), before.ReadyPIDs()),
 	}
 	return r, append(verdicts, unhurt(r)...), errors.Join(err, statusErr)
 }
@@ -303,7 +307,8 @@ func (l *lab) upgradeTo(ctx context.Context, m machine, binary string, broken bo
 	if broken {
 		v = check(said != nil && kept, "refused, the old workers serve on%s", because(said))
 	} else {
-		v = check(errors.Join(said, settled) == nil && fresh, "new workers %v for %v%s", after, before.ReadyPIDs(), because(errors.Join(said, settled)))
+		v = check(errors.Join(said, settled) == nil && fresh, "new workers %v for %v%s",
+			after, before.ReadyPIDs(), because(errors.Join(said, settled)))
 	}
 	pause(ctx, l.window())
 	r, err = l.load.take()
@@ -325,7 +330,8 @@ func sorted(list []int) []int { slices.Sort(list); return list }
 func (l *lab) awaitWorkers(ctx context.Context, limit time.Duration, m machine, old ...int) error {
 	return l.until(ctx, limit, "new workers are ready", func() error {
 		s, err := l.node(m).Status()
-		if err == nil && (len(s.ReadyWorkers()) != l.processes() || slices.ContainsFunc(s.ReadyPIDs(), func(pid int) bool { return slices.Contains(old, pid) })) {
+		if err == nil && (len(s.ReadyWorkers()) != l.processes() ||
+			slices.ContainsFunc(s.ReadyPIDs(), func(pid int) bool { return slices.Contains(old, pid) })) {
 			err = fmt.Errorf("workers: %+v", s.Workers)
 		}
 		return err

@@ -95,13 +95,15 @@ func (l *lab) setOut(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		fmt.Printf("%-8s %s  %d workers x %d threads  fast path %s  epoch %s\n", m.Name, m.address(), l.processes(), l.threads(), s.Fastpath.Mode, s.Fastpath.Epoch)
+		fmt.Printf("%-8s %s  %d workers x %d threads  fast path %s  epoch %s\n",
+			m.Name, m.address(), l.processes(), l.threads(), s.Fastpath.Mode, s.Fastpath.Epoch)
 		if s.Fastpath.Reason != "" {
 			fmt.Printf("         %s\n", s.Fastpath.Reason)
 		}
 	}
 	o := l.steady()
-	fmt.Printf("load     %d connections/s, %d kept busy, %d endless streams, %d of HTTP/3 with changing ports, through %s\n", o.PerSecond, o.Keep, o.Streams, o.QUIC, l.VIP.Addr())
+	fmt.Printf("load     %d connections/s, %d kept busy, %d endless streams, %d of HTTP/3 with changing ports, through %s\n",
+		o.PerSecond, o.Keep, o.Streams, o.QUIC, l.VIP.Addr())
 	if err := l.load.do("/steady", o, nil); err != nil {
 		return err
 	}
@@ -118,7 +120,8 @@ func (l *lab) setOut(ctx context.Context) error {
 func show(r report, verdicts []verdict) (held bool) {
 	for _, kind := range slices.Sorted(maps.Keys(r.Kinds)) {
 		t := r.Kinds[kind]
-		fmt.Printf("    %-7s opened %-6d requests %-6d ended %-6d moved %-4d failed %-4d reset %-4d live %-4d slowest %d ms\n", kind, t.Opened, t.Requests, t.Ended, t.Moved, t.Failed, t.Reset, t.Live, t.Slowest)
+		fmt.Printf("    %-7s opened %-6d requests %-6d ended %-6d moved %-4d failed %-4d reset %-4d live %-4d slowest %d ms\n",
+			kind, t.Opened, t.Requests, t.Ended, t.Moved, t.Failed, t.Reset, t.Live, t.Slowest)
 	}
 	if len(r.Nodes) > 0 {
 		var landed strings.Builder

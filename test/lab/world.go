@@ -56,7 +56,8 @@ func (w *world) path(elements ...string) string {
 func (w *world) build() error {
 	for _, m := range w.Machines {
 		if _, err := os.Stat(filepath.Join(netnsDir, w.namespace(m))); err == nil {
-			return fmt.Errorf("namespace %s exists: another lab runs, or one was cut short (remove it by `go run ./test/lab -down`)", w.namespace(m))
+			return fmt.Errorf("namespace %s exists: another lab runs, or one was cut short (remove it by `go run ./test/lab -down`)",
+				w.namespace(m))
 		}
 	}
 	steps := []func() error{w.mountBPF, w.makeNamespaces, w.makeLinks, w.setMachines, func() error { return w.announce(0) }}

@@ -167,7 +167,8 @@ func (s *site) powerOn(h *host) error {
 	}
 	clients, peers := "http://"+h.address+":2379", "http://"+h.address+":2380"
 	_, err := rig.StartDaemon(h.Command("etcd", "--name", h.name, "--data-dir", h.dataDir(), "--auto-compaction-retention", "5m",
-		"--listen-client-urls", clients, "--advertise-client-urls", clients, "--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers,
+		"--listen-client-urls", clients, "--advertise-client-urls", clients, "--listen-peer-urls",
+		peers, "--initial-advertise-peer-urls", peers,
 		"--initial-cluster", list(s.etcd, "%s=http://%s:2380")), filepath.Join(s.Dir, h.name+".log"))
 	return errors.Join(err, s.Hosts.SetLinks(s.Bridge, h.name, "up"))
 }
@@ -253,7 +254,8 @@ func (s *site) agree(ctx context.Context, h *history) error {
 				return fmt.Errorf("%s cannot read the configuration: %s", n.name, op.Error)
 			}
 			out, err := s.Node(n.name).CtlOutput("backend", "list", "-o", "name")
-			if running := slices.Sorted(slices.Values(addresses.FindAllString(string(out), -1))); err == nil && !slices.Equal(running, op.Backends) {
+			if running := slices.Sorted(slices.Values(addresses.FindAllString(string(out), -1))); err == nil &&
+				!slices.Equal(running, op.Backends) {
 				return fmt.Errorf("%s runs %v, but its document has %v", n.name, running, op.Backends)
 			}
 			return err

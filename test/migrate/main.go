@@ -67,7 +67,8 @@ func run(ctx context.Context) error {
 			return fmt.Errorf("%w (apt install haproxy nginx keepalived nftables conntrack iputils-arping)", err)
 		}
 	}
-	fmt.Println("| direction | requests | failed | repeated | streams | cut | longest gap | ARP without a reply |\n|---|---|---|---|---|---|---|---|")
+	fmt.Println("| direction | requests | failed | repeated | streams | cut | longest gap | ARP without a reply " +
+		"|\n|---|---|---|---|---|---|---|---|")
 	errs := make([]error, len(migrations))
 	var running sync.WaitGroup
 	for i, m := range migrations {

@@ -167,7 +167,8 @@ func startProvider(t *testing.T, user string) (issuer, authorization string) {
 		fmt.Fprintf(w, `{"keys":[{"kty":"RSA","kid":"1","e":"AQAB","n":%q}]}`, base64.RawURLEncoding.EncodeToString(key.N.Bytes()))
 	}))
 	t.Cleanup(s.Close)
-	token := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"iss": s.URL, "aud": "shop", "sub": user, "exp": time.Now().Add(time.Hour).Unix()})
+	token := jwt.NewWithClaims(jwt.SigningMethodRS256,
+		jwt.MapClaims{"iss": s.URL, "aud": "shop", "sub": user, "exp": time.Now().Add(time.Hour).Unix()})
 	token.Header["kid"] = "1"
 	signed, err := token.SignedString(key)
 	must(t, err)
@@ -214,7 +215,9 @@ func newClient(p *programtest.Program, secure *tls.Config) *client {
 	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, p.Addr)
 	}
-	return &client{http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: dial, TLSClientConfig: secure, MaxIdleConns: 100}}}
+	return &client{http.Client{
+		Timeout: time.Minute, Transport: &http.Transport{DialContext: dial, TLSClientConfig: secure, MaxIdleConns: 100},
+	}}
 }
 
 // expect sends a request with the names and values of fields. The response must begin with want, if it is written as its

@@ -58,7 +58,9 @@ func testTutorial(t *testing.T, site *programtest.Site) {
 				server, err := rig.StartDaemon(programtest.Unprivileged(shell(command), dir), "")
 				must(t, err)
 				defer server.Kill()
-				must(t, rig.Until(t.Context(), time.Minute, func() error { return exec.Command("curl", "-m9", "127.0.0.1:"+[]string{back, front}[i]).Run() }))
+				must(t, rig.Until(t.Context(), time.Minute, func() error {
+					return exec.Command("curl", "-m9", "127.0.0.1:"+[]string{back, front}[i]).Run()
+				}))
 			}
 		case strings.HasPrefix(text, "./lbctl"):
 			output(programtest.Unprivileged(shell(text), dir))

@@ -26,7 +26,8 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 		{"a file is edited meanwhile", lists + "echo >>test/suite", false},
 		{"a change of the product is committed meanwhile", lists + "echo >>main.go; git commit -qam later", false},
 		{"a change of a suite is committed meanwhile", lists + "echo >>test/suite; git commit -qam later", true},
-		{"a change of a suite is committed during ci", `[ "$2" != due ] || exec echo ci 1; echo >>test/suite; git commit -qam later`, false},
+		{"a change of a suite is committed during ci",
+			`[ "$2" != due ] || exec echo ci 1; echo >>test/suite; git commit -qam later`, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -103,7 +103,8 @@ func (s *site) reboot(ctx context.Context, node int) error {
 	name := lan.Nodes[node]
 	defer s.flows.excuse(off{hostAddress(node + 1)})()
 	n := s.Node(name)
-	detach := func() error { return lan.Command(s.nodes[node], s.Binary(), "detach -c %s", n.File) } // a killed process keeps its lock for a moment
+	// a killed process keeps its lock for a moment
+	detach := func() error { return lan.Command(s.nodes[node], s.Binary(), "detach -c %s", n.File) }
 	return errors.Join(s.route(node), s.PowerOff(name), rig.Until(ctx, startTime, detach),
 		os.RemoveAll(filepath.Join(n.Dir, "run")), s.PowerOn(name), s.awaitNodes(ctx), s.route(-1))
 }

@@ -103,7 +103,8 @@ func (s *site) connectVisitor() (err error) {
 	near := []netip.Prefix{netip.MustParsePrefix("10.9.0.1/24"), netip.MustParsePrefix("2001:db8:1::1/64")}
 	far := []netip.Prefix{netip.MustParsePrefix("10.9.0.2/24"), netip.MustParsePrefix("2001:db8:1::2/64")}
 	return errors.Join(s.router.Router(),
-		s.Network.Connect(l4test.End{In: s.router, Name: "visitor", Address: near}, l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500),
+		s.Network.Connect(l4test.End{In: s.router, Name: "visitor", Address: near},
+			l4test.End{In: s.visitor, Name: "eth0", Address: far}, 1500),
 		lan.Command(s.router, "ip", "address add %s/64 dev eth0 nodad", hostAddress6(routerHost)),
 		lan.Command(s.router, "ip", "route add 198.51.100.0/24 via %s", far[0].Addr()),
 		lan.Command(s.visitor, "ip", "route add local 198.51.100.0/24 dev lo"),
@@ -128,7 +129,8 @@ func (s *site) addBackend(host, weight int) error {
 	s.backends = append(s.backends, b)
 	ns, err := s.join(name, host)
 	if err == nil {
-		err = lan.Command(ns, s.Binary(), "agent -i eth0 --vip %s,%s --from 10.88.0.0/24 --pins %s/%s --run-dir %s/%[4]s", vip4, vip6, s.Pins(), name, s.Dir)
+		err = lan.Command(ns, s.Binary(), "agent -i eth0 --vip %s,%s --from 10.88.0.0/24 --pins %s/%s --run-dir %s/%[4]s",
+			vip4, vip6, s.Pins(), name, s.Dir)
 	}
 	if err != nil {
 		return err

@@ -41,10 +41,12 @@ var (
 		if !strings.Contains(text, "server {") {
 			text = "server { listen 127.0.0.1:{port};\n" + text + "}\n"
 		}
-		return "master_process off;\n" + nginx.before + "upstream a { server {a}; } upstream b { server {b}; } upstream c { server {c}; }\n" + text + nginx.after
+		return "master_process off;\n" + nginx.before +
+			"upstream a { server {a}; } upstream b { server {b}; } upstream c { server {c}; }\n" + text + nginx.after
 	}, rig.NginxAt}
 	haproxyPeer = program{"HAProxy", func(text string) string {
-		return "global\nnbthread 1\nmax-spread-checks 10ms\n" + haproxy.before + unless(text, "frontend ", "frontend web\nbind 127.0.0.1:{port}\n") + text +
+		return "global\nnbthread 1\nmax-spread-checks 10ms\n" + haproxy.before +
+			unless(text, "frontend ", "frontend web\nbind 127.0.0.1:{port}\n") + text +
 			"backend a\nserver a {a}\nbackend b\nserver b {b}\nbackend c\nserver c {c}\n"
 	}, func(binary, config string) rig.Proxy { return rig.HAProxyAt(binary, config) }}
 	lbdProgram = program{"lbd", func(text string) string {

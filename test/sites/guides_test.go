@@ -75,7 +75,9 @@ func TestEachRowOfTheGuidesHasACaseWithItsCode(t *testing.T) {
 					texts[first] = map[string]string{}
 				}
 				own := c.text(lbdProgram, "lbd")
-				for title, text := range map[string]string{"peer": c.text(g.peer, "peer"), "Cirque": own, "instead": own, "write": own, "word by word": c.sections["careless"]} {
+				for title, text := range map[string]string{
+					"peer": c.text(g.peer, "peer"), "Cirque": own, "instead": own, "write": own, "word by word": c.sections["careless"],
+				} {
 					texts[first][title] += text
 				}
 				omitted[first] += use.omits

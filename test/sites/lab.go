@@ -129,7 +129,8 @@ func (l *lab) through(ctx context.Context, p proxy, config string, b *backends, 
 	file := filepath.Join(l.dir, p.name+".config")
 	config = withFilesIn(l.dir, strings.ReplaceAll(p.before+config+p.after, "FRONT", front))
 	log, err := os.Create(filepath.Join(l.dir, p.name+".log"))
-	if err = errors.Join(err, os.WriteFile(file, []byte(config), 0o644), os.RemoveAll(l.dir+"/data"), os.RemoveAll(l.dir+"/run")); err != nil {
+	if err = errors.Join(err, os.WriteFile(file, []byte(config), 0o644), os.RemoveAll(l.dir+"/data"),
+		os.RemoveAll(l.dir+"/run")); err != nil {
 		return nil, err
 	}
 	defer log.Close()

@@ -29,7 +29,9 @@ func main() {
 		// Each request goes to a new loopback address, at the port in its query.
 		"scatter": {Pick: func(s *l7.Session) (*l7.Backend, error) {
 			n := picks.Add(1)
-			return &l7.Backend{Address: netip.AddrFrom4([4]byte{127, byte(n >> 16), byte(n >> 8), byte(n)}).String() + ":" + s.Request.Query()}, nil
+			return &l7.Backend{
+				Address: netip.AddrFrom4([4]byte{127, byte(n >> 16), byte(n >> 8), byte(n)}).String() + ":" + s.Request.Query(),
+			}, nil
 		}},
 	}
 	builders := map[string]l7.Builder{}

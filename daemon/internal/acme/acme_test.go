@@ -69,7 +69,8 @@ func TestRecordsAreEncryptedAgainAfterAKeyRotation(t *testing.T) {
 		files, _ := filepath.Glob(r.records + "/*/*.json")
 		for _, path := range files {
 			text, _ := os.ReadFile(path)
-			if _, err := openRecord(text, [][]byte{[]byte(strings.Repeat("b", 32))}); err != nil || bytes.Contains(text, []byte("PRIVATE KEY")) {
+			if _, err := openRecord(text, [][]byte{[]byte(strings.Repeat("b", 32))}); err != nil ||
+				bytes.Contains(text, []byte("PRIVATE KEY")) {
 				return false
 			}
 			if info, _ := os.Stat(path); info.Mode().Perm() != 0o600 {
@@ -129,7 +130,8 @@ func TestAttemptsAfterErrorsAreBounded(t *testing.T) {
 	r.start("")
 	r.until("the order fails", func() bool { return len(r.noted("certificate.failed")) == 1 })
 	e := r.noted("certificate.failed")[0]
-	if !strings.Contains(e.Detail, "check that the addresses of the domain in DNS lead to this cluster") || !strings.Contains(e.Detail, "next attempt in 1m0s") {
+	if !strings.Contains(e.Detail, "check that the addresses of the domain in DNS lead to this cluster") ||
+		!strings.Contains(e.Detail, "next attempt in 1m0s") {
 		t.Errorf("got %+v", e)
 	}
 	for range 5 { // a crash loop
@@ -216,7 +218,8 @@ func TestACAMayRequireCredentialsAndOfferProfiles(t *testing.T) {
 	r.until("the certificate is issued", r.serving)
 	for _, one := range r.nodes[0].storage.List() {
 		var issued certificate
-		if strings.HasPrefix(one.Name, certificateKind) && (r.nodes[0].storage.read(one.Name, &issued) == 0 || time.Until(issued.NotAfter) > 7*day) {
+		if strings.HasPrefix(one.Name, certificateKind) &&
+			(r.nodes[0].storage.read(one.Name, &issued) == 0 || time.Until(issued.NotAfter) > 7*day) {
 			t.Errorf("valid until %s, want 6 days", issued.NotAfter)
 		}
 	}

@@ -59,7 +59,8 @@ func advise(err error, a *config.ACMESettings, node string) string {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return "check the clock of node " + node
 	case errors.As(err, &unknown):
-		return fmt.Sprintf("set acme.ca to the file with the CA of %s; for a public CA, install ca-certificates on node %s and run `lbctl upgrade`", a.URL(), node)
+		return fmt.Sprintf("set acme.ca to the file with the CA of %s; for a public CA, "+
+			"install ca-certificates on node %s and run `lbctl upgrade`", a.URL(), node)
 	case errors.As(err, &request) && !errors.Is(err, errTooManyRequests):
 		return fmt.Sprintf("let node %s reach %s", node, a.URL())
 	case errors.As(err, &file):
@@ -89,7 +90,8 @@ func (e *proofError) advice() string {
 		return fmt.Sprintf("let the CA reach port 443 of the %s: check %s, that a listener with tls has that port, "+
 			"and that no proxy in front terminates TLS", target, check)
 	case problem.Type == acme.ProblemTypeConnection:
-		return fmt.Sprintf("let the CA reach port 80 of the %s: check %s, and that a listener with protocol http has that port", target, check)
+		return fmt.Sprintf("let the CA reach port 80 of the %s: check %s, and that a listener with protocol http has that port",
+			target, check)
 	case target == "domain":
 		return "check that the addresses of the domain in DNS lead to this cluster, and " + noProxy
 	}

@@ -66,7 +66,8 @@ func (c *ca) samples() []stats.Sample {
 	defer c.mu.Unlock()
 	var all []stats.Sample
 	for _, result := range sortedKeys(c.counts) {
-		all = append(all, stats.Sample{Name: "lbd_acme_requests_total", Value: float64(c.counts[result]), Labels: []string{"result", result}})
+		all = append(all,
+			stats.Sample{Name: "lbd_acme_requests_total", Value: float64(c.counts[result]), Labels: []string{"result", result}})
 	}
 	return all
 }
@@ -106,7 +107,8 @@ func (c *ca) client(a *config.ACMESettings, names int) (*client, error) {
 		}
 	}
 	m := &meter{ca: c, left: maxRequests + names*perName, polls: map[string]int{}, next: &http.Transport{
-		Proxy: http.ProxyFromEnvironment, TLSClientConfig: settings, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 1, IdleConnTimeout: time.Minute,
+		Proxy: http.ProxyFromEnvironment, TLSClientConfig: settings, ForceAttemptHTTP2: true, MaxIdleConnsPerHost: 1,
+		IdleConnTimeout: time.Minute,
 	}}
 	out := &client{meter: m}
 	out.Directory, out.UserAgent = a.URL(), "Cirque-lbd/"+c.opts.Version

@@ -127,7 +127,9 @@ func (m *Manager) updateRecord(ctx context.Context, u *config.DNSUpdate, name, v
 	}
 	update := new(dns.Msg)
 	update.SetUpdate(zone)
-	record := []dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeTXT, Class: dns.ClassINET, Ttl: recordTTL}, Txt: []string{value}}}
+	record := []dns.RR{&dns.TXT{
+		Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeTXT, Class: dns.ClassINET, Ttl: recordTTL}, Txt: []string{value},
+	}}
 	if add {
 		update.Insert(record)
 	} else {

@@ -167,7 +167,8 @@ func TestTheOrderOfChallengesDependsOnTheName(t *testing.T) {
 
 func TestLetsEncryptGetsItsProfileForAddresses(t *testing.T) {
 	public, private := &config.ACMESettings{Directory: "letsencrypt"}, &config.ACMESettings{Directory: "https://ca.example/directory"}
-	got := []string{profile(public, []string{"a.example", "::1"}), profile(public, []string{"a.example"}), profile(private, []string{"::1"})}
+	got := []string{profile(public, []string{"a.example", "::1"}), profile(public, []string{"a.example"}),
+		profile(private, []string{"::1"})}
 	if !slices.Equal(got, []string{"shortlived", "", ""}) {
 		t.Errorf("got %q", got)
 	}
@@ -178,7 +179,8 @@ func TestAProgramCreatesDNSRecordsAtTheTargetOfAnAlias(t *testing.T) {
 	testenv.NeedPrograms(t, "curl")
 	r := newRack(t, "a.example")
 	log := r.records + "/log"
-	script := "#!/bin/sh\necho \"$1 $2\" >>" + log + "\n[ $1 = remove ] || curl -sf http://" + r.ca.Admin + "/set-txt -d \"{\\\"host\\\":\\\"$2\\\",\\\"value\\\":\\\"$3\\\"}\"\n"
+	script := "#!/bin/sh\necho \"$1 $2\" >>" + log + "\n[ $1 = remove ] || curl -sf http://" + r.ca.Admin +
+		"/set-txt -d \"{\\\"host\\\":\\\"$2\\\",\\\"value\\\":\\\"$3\\\"}\"\n"
 	os.WriteFile(r.records+"/dns-hook", []byte(script), 0o700)
 	r.acme = ", dns: { wait: 0s, exec: dns-hook }"
 	r.configure(r.ca.Directory, `"*.a.example"`)

@@ -45,7 +45,8 @@ func TestAllNodesGetTheNewestRecordsAfterAnyOrderOfEvents(t *testing.T) {
 		node := func(rt *rapid.T) *Manager { return nodes[rapid.IntRange(0, len(nodes)-1).Draw(rt, "node")] }
 		rt.Repeat(map[string]func(*rapid.T){
 			"write": func(rt *rapid.T) {
-				r := recordOf(rapid.IntRange(0, 5).Draw(rt, "domain"), rapid.Uint64Range(1, 3).Draw(rt, "rank"), rapid.StringMatching("[ab]").Draw(rt, "pem"))
+				r := recordOf(rapid.IntRange(0, 5).Draw(rt, "domain"), rapid.Uint64Range(1, 3).Draw(rt, "rank"),
+					rapid.StringMatching("[ab]").Draw(rt, "pem"))
 				node(rt).storage.accept([]Record{r})
 				if r.compare(newest[r.Name]) > 0 {
 					newest[r.Name] = r

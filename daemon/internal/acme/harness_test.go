@@ -138,7 +138,8 @@ func (r *rack) start(names ...string) {
 	}
 	for _, name := range names {
 		o := Options{
-			Node: name, Dir: r.records + "/" + name, Programs: r.records, Log: slog.New(slog.NewTextHandler(r.ca.Log, nil)), Now: r.clock.now,
+			Node: name, Dir: r.records + "/" +
+				name, Programs: r.records, Log: slog.New(slog.NewTextHandler(r.ca.Log, nil)), Now: r.clock.now,
 			Note: func(e lb.Event) { r.mu.Lock(); defer r.mu.Unlock(); r.events = append(r.events, e) },
 		}
 		o.Resolvers = []string{r.ca.Resolver}

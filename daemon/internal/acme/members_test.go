@@ -18,7 +18,8 @@ import (
 func TestAWitnessOwnsNoCertificateAndDelaysNoOrder(t *testing.T) {
 	g := newGossip()
 	n, witness := replicaIn(g, "edge"), replicaIn(g, "witness")
-	c, err := config.Parse([]byte(`listeners: { tls: { bind: ":443", protocol: https, tls: { certificates: { acme: [a.example] } } } }`), config.Options{})
+	c, err := config.Parse([]byte(`listeners: { tls: { bind: ":443", protocol: https, tls: { certificates: { acme: [a.example] } } } }`),
+		config.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

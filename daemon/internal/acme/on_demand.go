@@ -150,14 +150,16 @@ func checkOnDemandLimits(all []*order, most int, d *config.ACMEOnDemand, network
 		return fmt.Errorf("there are already %d on-demand certificates; use wildcards for your own domains", len(all))
 	}
 	if hasItsShare(all, network, most) {
-		return fmt.Errorf("client %s has used its share of the %d certificates on demand; request the domain from another address", network, most)
+		return fmt.Errorf("client %s has used its share of the %d certificates on demand; request the domain from another address",
+			network, most)
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(o *order) bool { return now.Sub(o.Admitted) >= time.Hour })
 	if len(all) >= d.PerHour {
 		return fmt.Errorf("%d domains got a certificate on demand in the last hour, as many as acme.on_demand.per_hour permits", len(all))
 	}
 	if hasItsShare(all, network, d.PerHour) {
-		return fmt.Errorf("client %s has used its share of acme.on_demand.per_hour; request the domain from another address, or raise the limit", network)
+		return fmt.Errorf("client %s has used its share of acme.on_demand.per_hour; "+
+			"request the domain from another address, or raise the limit", network)
 	}
 	return nil
 }

@@ -81,7 +81,9 @@ func TestOneNodeOrdersACertificateOnDemand(t *testing.T) {
 	if _, err := r.nodes[0].Renew("customer.example"); err != nil {
 		t.Fatal(err)
 	}
-	r.until("the nodes drop the certificate of a former customer", func() bool { return p.count() > asked && !r.serves("customer.example") })
+	r.until("the nodes drop the certificate of a former customer", func() bool {
+		return p.count() > asked && !r.serves("customer.example")
+	})
 }
 
 func TestACertificateOnDemandNeedsAPermission(t *testing.T) {

@@ -350,7 +350,8 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 		return fmt.Errorf("the CA sent an unusable certificate: %w", err)
 	}
 	issued := certificate{
-		Names: t.state.Names, PEM: pemText(string(chains[0].ChainPEM) + t.state.Key), Directory: t.state.Directory, Account: t.state.Account,
+		Names: t.state.Names, PEM: pemText(string(chains[0].ChainPEM) + t.state.Key), Directory: t.state.Directory,
+		Account:  t.state.Account,
 		NotAfter: leaf.NotAfter, Renew: renewalTime(leaf).UTC(),
 	}
 	if suggestion := chains[0].RenewalInfo; suggestion != nil {
@@ -360,7 +361,8 @@ func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	if err := t.m.storage.save(certificateKind+t.id, uint64(leaf.NotBefore.Unix()), leaf.NotAfter.Add(keepExpired), issued); err != nil {
 		return err
 	}
-	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.opts.Node, OnDemand: t.state.OnDemand, Admitted: t.state.Admitted,
+	t.state = order{Names: t.state.Names, Directory: t.state.Directory, Node: t.m.opts.Node, OnDemand: t.state.OnDemand,
+		Admitted:  t.state.Admitted,
 		Requester: t.state.Requester, Rejected: t.state.Rejected}
 	err = t.save()
 	t.m.opts.Note(lb.Event{Kind: "certificate.issued", Subject: strings.Join(issued.Names, " "),

@@ -113,7 +113,8 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	}
 	suggestion, err := m.suggestedRenewal(ctx, a, &issued)
 	if err != nil {
-		m.opts.Log.Warn("the CA sent no renewal time for a certificate", "names", issued.Names, "renewal", issued.Renew, "err", errorText(err))
+		m.opts.Log.Warn("the CA sent no renewal time for a certificate", "names", issued.Names,
+			"renewal", issued.Renew, "err", errorText(err))
 	}
 	if m.storage.read(certificateKind+id, new(certificate)) != rank {
 		return // another node has renewed it meanwhile

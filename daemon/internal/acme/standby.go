@@ -26,7 +26,8 @@ func (m *Manager) hasTurn(id, directory string, now time.Time) bool {
 	place := m.replicas.rank(record)
 	var o order
 	m.storage.read(orderKind+id, &o)
-	if slices.Contains(o.Unable, m.opts.Node) && !containsAll(o.Unable, m.replicas.members) && !o.isAtOtherCA(directory) && m.needs(id, &o, directory, now) {
+	if slices.Contains(o.Unable, m.opts.Node) && !containsAll(o.Unable, m.replicas.members) && !o.isAtOtherCA(directory) &&
+		m.needs(id, &o, directory, now) {
 		place += len(m.replicas.members)
 	}
 	if place == 0 {

@@ -49,7 +49,8 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 		case issued.Directory != directory:
 			r.Next, r.Reason = time.Time{}, "the certificate is from another CA, "+issued.Directory
 		case issued.Window != (window{}):
-			r.Reason = fmt.Sprintf("the CA suggests %s to %s", issued.Window.Start.Format(time.DateTime), issued.Window.End.Format(time.DateTime))
+			r.Reason = fmt.Sprintf("the CA suggests %s to %s",
+				issued.Window.Start.Format(time.DateTime), issued.Window.End.Format(time.DateTime))
 			if issued.Explanation != "" {
 				r.Reason += ", see " + issued.Explanation
 			}
@@ -105,16 +106,22 @@ const failuresForProblem = 3
 // Problems reports certificates that cannot be obtained or renewed, an unwritable disk and a wrong clock.
 func (m *Manager) Problems() (all []api.Problem) {
 	if err := m.storage.unwritable(); err != nil {
-		all = append(all, api.Problem{Subject: "certificates", Text: "this node cannot order or renew certificates: " + err.Error(), Do: "free disk space, or give lbd write permission"})
+		all = append(all, api.Problem{
+			Subject: "certificates", Text: "this node cannot order or renew certificates: " +
+				err.Error(), Do: "free disk space, or give lbd write permission",
+		})
 	}
 	if skew := m.ca.skew(); skew != 0 {
-		all = append(all, api.Problem{Subject: "clock", Text: fmt.Sprintf("differs from that of the CA by %s; renewals use the time of the CA", skew.Abs().Round(time.Second)),
-			Do: "synchronize the clock of this node: timedatectl set-ntp true"})
+		all = append(all,
+			api.Problem{Subject: "clock",
+				Text: fmt.Sprintf("differs from that of the CA by %s; renewals use the time of the CA", skew.Abs().Round(time.Second)),
+				Do:   "synchronize the clock of this node: timedatectl set-ntp true"})
 	}
 	first := len(all)
 	for w, r := range m.renewals {
 		if r.Failures > 0 && (!r.Issued || r.Failures >= failuresForProblem) {
-			all = append(all, api.Problem{Subject: "certificate " + strings.Join(w.domains, ", "), Text: "cannot be obtained: " + r.Error, Do: r.Do})
+			all = append(all,
+				api.Problem{Subject: "certificate " + strings.Join(w.domains, ", "), Text: "cannot be obtained: " + r.Error, Do: r.Do})
 		}
 	}
 	slices.SortFunc(all[first:], func(a, b api.Problem) int { return strings.Compare(a.Subject, b.Subject) })
@@ -139,7 +146,8 @@ func (m *Manager) Samples() []stats.Sample {
 	all := m.ca.samples()
 	for _, state := range sortedKeys(counts) {
 		if total > 0 {
-			all = append(all, stats.Sample{Name: "lbd_acme_certificates", Labels: []string{"state", state}, Gauge: true, Value: float64(counts[state])})
+			all = append(all,
+				stats.Sample{Name: "lbd_acme_certificates", Labels: []string{"state", state}, Gauge: true, Value: float64(counts[state])})
 		}
 	}
 	return all

@@ -385,7 +385,8 @@ func openRecord(text []byte, secrets [][]byte) (r Record, err error) {
 // valid checks a record's name, because it becomes a file name.
 func (r Record) valid() error {
 	kind, id, _ := strings.Cut(r.Name, "/")
-	if !slices.Contains([]string{accountKind, orderKind, certificateKind}, kind+"/") || len(id) != idLength || strings.Trim(id, "0123456789abcdef") != "" {
+	if !slices.Contains([]string{accountKind, orderKind, certificateKind}, kind+"/") || len(id) != idLength ||
+		strings.Trim(id, "0123456789abcdef") != "" {
 		return fmt.Errorf("%q is not the name of a record", r.Name)
 	}
 	return nil

@@ -61,7 +61,8 @@ func (m *Manager) sendUpdate(ctx context.Context, client *dns.Client, u *config.
 		}
 		return response, err
 	}
-	return nil, fmt.Errorf("the server has no key %s with %s (BADKEY); correct key, or set algorithm", u.Key, strings.Join(candidates, ", "))
+	return nil, fmt.Errorf("the server has no key %s with %s (BADKEY); correct key, or set algorithm",
+		u.Key, strings.Join(candidates, ", "))
 }
 
 // md5Key signs with HMAC-MD5, which the library lacks.

@@ -80,7 +80,10 @@ type State struct {
 
 // New reads the saved bans, and returns a warning if they are damaged.
 func New(o Options) (c *Controller, warning string) {
-	c = &Controller{opts: o, shares: defaultShares, wake: make(chan struct{}, 1), table: table{}, recent: map[key]time.Time{}, rules: rules{active: sample{}}}
+	c = &Controller{
+		opts: o, shares: defaultShares, wake: make(chan struct{}, 1), table: table{}, recent: map[key]time.Time{},
+		rules: rules{active: sample{}},
+	}
 	var saved []entry
 	warning = o.DataDir.Load(savedFile, &saved)
 	if warning != "" {
@@ -285,5 +288,6 @@ func (c *Controller) Problems() []api.Problem {
 	if err == nil || *err == nil {
 		return all
 	}
-	return append(all, api.Problem{Subject: "data_dir", Text: "the bans are in force, but cannot be saved: " + (*err).Error(), Do: datadir.WriteHint})
+	return append(all,
+		api.Problem{Subject: "data_dir", Text: "the bans are in force, but cannot be saved: " + (*err).Error(), Do: datadir.WriteHint})
 }

@@ -268,7 +268,10 @@ func TestTheLargestTableFitsIntoItsTopic(t *testing.T) {
 	var all []entry
 	for k, n := range defaultShares {
 		for range n {
-			e := entry{key: key{netip.PrefixFrom(netip.AddrFrom16([16]byte([]byte(text(16)))), 64).Masked(), kind(k)}, Kept: 1e12 + rand.Int64N(1e9), By: "logins", Node: "edge-1"}
+			e := entry{
+				key: key{netip.PrefixFrom(netip.AddrFrom16([16]byte([]byte(text(16)))), 64).Masked(), kind(k)}, Kept: 1e12 +
+					rand.Int64N(1e9), By: "logins", Node: "edge-1",
+			}
 			e.Until = e.Kept
 			if e.Kind == manual {
 				e.Reason, e.By = text(api.MaxBanReason), text(maxBy)

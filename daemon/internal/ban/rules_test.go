@@ -59,7 +59,8 @@ func TestABanEndsWithItsRule(t *testing.T) {
 		want := func(when string, onAuthor, onOther int) {
 			c.gossip(4 * time.Second)
 			if author.enforced() != onAuthor || other.enforced() != onOther {
-				t.Errorf("%s, %s: the nodes enforce %d and %d bans, want %d and %d", name, when, author.enforced(), other.enforced(), onAuthor, onOther)
+				t.Errorf("%s, %s: the nodes enforce %d and %d bans, want %d and %d",
+					name, when, author.enforced(), other.enforced(), onAuthor, onOther)
 			}
 		}
 		author.Add(network(1), c.now.Add(time.Hour), "", "an operator")
@@ -99,7 +100,8 @@ func runBadDeploy(t *testing.T, seed uint64, settings *config.ProtectSettings) e
 			problems += len(n.Problems())
 		}
 		if bans := anyNode().enforced(); bans != want || (problems > 0) != stopped {
-			return fmt.Errorf("seed %d, %d users, %d scanners, %d nodes: %s there are %d bans and %d problems", seed, users, scanners, len(c.nodes), when, bans, problems)
+			return fmt.Errorf("seed %d, %d users, %d scanners, %d nodes: %s there are %d bans and %d problems",
+				seed, users, scanners, len(c.nodes), when, bans, problems)
 		}
 		return nil
 	}

@@ -50,7 +50,8 @@ func compare(a, b entry) int {
 	if a.Kept != b.Kept {
 		return cmp.Compare(a.Kept, b.Kept)
 	}
-	return cmp.Or(cmp.Compare(a.Until, b.Until), compareKeys(a.key, b.key), cmp.Compare(a.Node, b.Node), cmp.Compare(a.By, b.By), cmp.Compare(a.Reason, b.Reason))
+	return cmp.Or(cmp.Compare(a.Until, b.Until), compareKeys(a.key, b.key), cmp.Compare(a.Node, b.Node),
+		cmp.Compare(a.By, b.By), cmp.Compare(a.Reason, b.Reason))
 }
 
 func compareKeys(a, b key) int {

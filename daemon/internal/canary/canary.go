@@ -297,7 +297,8 @@ func (s *Set) Snapshot() *Snapshot {
 		p, d := c.config, c.Decision
 		out.Shares[c.ID], out.Decisions[c.ID] = d.share(p), d
 		status := api.Canary{
-			Pool: p.Canary, Stable: p.Stable, State: d.State, Share: d.share(p), Since: c.Since, Reason: d.Reason, Failed: d.Event == eventFailed,
+			Pool: p.Canary, Stable: p.Stable, State: d.State, Share: d.share(p), Since: c.Since,
+			Reason: d.Reason, Failed: d.Event == eventFailed,
 			Results: results(&c.total.Canary), StableResults: results(&c.total.Stable),
 		}
 		if d.isOpen() {

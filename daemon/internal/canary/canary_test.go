@@ -45,7 +45,10 @@ type node struct {
 
 func simulate(seed uint64, names ...string) *simulation {
 	s := &simulation{random: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(1e9, 0), stable: healthy, canary: healthy, rate: 200,
-		promote: &config.Promote{ID: "id", Canary: "next", Stable: "app", First: 0.1, Steps: []config.Share{0.1, 0.25, 0.5}, After: time.Minute, Requests: 1000, Errors: 0.01, Latency: 1.2}}
+		promote: &config.Promote{
+			ID: "id", Canary: "next", Stable: "app", First: 0.1, Steps: []config.Share{0.1, 0.25, 0.5},
+			After: time.Minute, Requests: 1000, Errors: 0.01, Latency: 1.2,
+		}}
 	for _, name := range names {
 		n := &node{name: name, received: map[string]map[string]Counts{}}
 		n.Configure([]*config.Promote{s.promote}, s.now)
@@ -161,7 +164,8 @@ func TestTheVerdictDependsOnTheStablePoolAndNotOnChance(t *testing.T) {
 					continue
 				}
 				s.after(t, c.seconds, api.CanaryRolledBack, 0)
-				if events, _ := s.nodes[0].TakeChanges(); len(events) != 2 || events[1].Kind != "canary.failed" || !strings.Contains(events[1].Detail, c.reason) {
+				if events, _ := s.nodes[0].TakeChanges(); len(events) != 2 || events[1].Kind != "canary.failed" ||
+					!strings.Contains(events[1].Detail, c.reason) {
 					t.Fatalf("events: %v", events)
 				}
 			}

@@ -48,7 +48,8 @@ func compareErrors(p *config.Promote, o *stats.CanaryOutcomes, due bool) (excess
 	if due {
 		limit = 0
 	}
-	excess = fmt.Sprintf("%s of %d requests failed, and %s of %d in %s; the limit is +%s", percent(canary), n, percent(stable), m, p.Stable, p.Errors)
+	excess = fmt.Sprintf("%s of %d requests failed, and %s of %d in %s; the limit is +%s",
+		percent(canary), n, percent(stable), m, p.Stable, p.Errors)
 	return excess, o.Canary.Errors >= minErrors && wilson(canary, n, -deviations) > wilson(stable, m, deviations)+limit
 }
 
@@ -58,7 +59,8 @@ func compareLatency(p *config.Promote, o *stats.CanaryOutcomes, q float64, due b
 	if m == 0 || canary < stable+minSlower || float64(canary) <= limit*float64(stable) {
 		return "", false
 	}
-	excess = fmt.Sprintf("the p%.0f latency of %d requests is %s, and %s in %s; the limit is %s", 100*q, n, rounded(canary), rounded(stable), p.Stable, p.Latency)
+	excess = fmt.Sprintf("the p%.0f latency of %d requests is %s, and %s in %s; the limit is %s",
+		100*q, n, rounded(canary), rounded(stable), p.Stable, p.Latency)
 	if due {
 		limit = 1
 	} else if float64(min(n, m))*(1-q) < minTail {

@@ -240,11 +240,15 @@ func (s *State) Problems() []api.Problem {
 	for _, c := range s.Status {
 		if c.Failed {
 			all = append(all, api.Problem{Subject: "canary " + c.Pool, Text: "was rolled back: " + c.Reason,
-				Do: "fix the release and run `lbctl canary restart " + c.Pool + "`, or confirm with `lbctl canary rollback " + c.Pool + "`"})
+				Do: "fix the release and run `lbctl canary restart " + c.Pool +
+					"`, or confirm with `lbctl canary rollback " + c.Pool + "`"})
 		}
 	}
 	if s.Unsaved != nil {
-		all = append(all, api.Problem{Subject: "data_dir", Text: "the state of the canaries cannot be saved: " + s.Unsaved.Error(), Do: datadir.WriteHint})
+		all = append(all,
+			api.Problem{
+				Subject: "data_dir", Text: "the state of the canaries cannot be saved: " + s.Unsaved.Error(), Do: datadir.WriteHint,
+			})
 	}
 	return all
 }

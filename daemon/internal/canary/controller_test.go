@@ -37,7 +37,8 @@ pools: { app: { backends: [] }, next: { backends: [] } }`), config.Options{})
 			decisionsTopic.Publish(peer, map[string]Decision{with.Canaries()[0].ID: decided})
 			view := View{Shared: c.shared}
 			o := Options{
-				Node: "self", Cluster: network.Member("self"), DataDir: datadir.Dir{Path: t.TempDir()}, Now: time.Now, View: func() View { return view },
+				Node: "self", Cluster: network.Member("self"), DataDir: datadir.Dir{Path: t.TempDir()},
+				Now: time.Now, View: func() View { return view },
 				Outcomes: func() map[string]stats.CanaryOutcomes { return nil }, Event: func(lb.Event) {}, Changed: func() {},
 			}
 			var controller *Controller

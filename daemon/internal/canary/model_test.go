@@ -35,7 +35,8 @@ func TestARollbackWinsOverEveryDecisionThatMissedIt(t *testing.T) {
 		nodes, earlier, rollbacks := []known{first, first, first}, []known{first}, 0
 		for range rapid.IntRange(1, maxRollbacks).Draw(t, "steps") {
 			n := &nodes[rapid.IntRange(0, 2).Draw(t, "node")]
-			switch action := rapid.SampledFrom([]string{"rollback", "restart", "promote", "pause", "receive", "receive", "reset"}).Draw(t, "action"); action {
+			switch action := rapid.SampledFrom([]string{"rollback", "restart", "promote", "pause", "receive", "receive", "reset"}).Draw(t,
+				"action"); action {
 			case "receive":
 				*n = merge(*n, earlier[len(earlier)-1-rapid.IntRange(0, len(earlier)-1).Draw(t, "age")])
 			case "reset":

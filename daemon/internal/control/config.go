@@ -65,7 +65,8 @@ func (d *PackedConfig) Pack(contents map[string][]byte) error {
 	if err := w.Flush(); err != nil {
 		return fmt.Errorf("copy the configuration's files: %w", err)
 	}
-	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_WRITE|unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL); err != nil {
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_WRITE|unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|
+		unix.F_SEAL_SEAL); err != nil {
 		return fmt.Errorf("seal the configuration's files: %w", err)
 	}
 	return nil

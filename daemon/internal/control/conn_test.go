@@ -150,7 +150,8 @@ func TestACallEndsWithItsReplyItsTimeoutOrItsConnection(t *testing.T) {
 	}
 
 	go func() { b.Receive(); b.Receive(); b.Close() }()
-	if _, err := a.Call(t.Context(), "three", nil, nil, nil); err == nil || !strings.Contains(err.Error(), "connection to the worker ended") {
+	if _, err := a.Call(t.Context(), "three", nil, nil, nil); err == nil ||
+		!strings.Contains(err.Error(), "connection to the worker ended") {
 		t.Errorf("error %v, want the end of the connection", err)
 	}
 	if _, err := a.Call(t.Context(), "four", nil, nil, nil); err == nil {

@@ -59,7 +59,9 @@ func TestTheCountersOfALargeNodeAreDecoded(t *testing.T) {
 	const backends = 10_000
 	sample := stats.Sample{Name: "lbd_requests", Labels: []string{"pool", "{[,", "backend", `"\`, "code", "2xx"}, Value: 1}
 	load := stats.BackendLoad{Latency: &stats.Timing{Counts: make([]uint64, len(stats.TimingBounds)+1)}}
-	report := stats.Stats{Samples: slices.Repeat([]stats.Sample{sample}, 10*backends), Backends: slices.Repeat([]stats.BackendLoad{load}, backends)}
+	report := stats.Stats{
+		Samples: slices.Repeat([]stats.Sample{sample}, 10*backends), Backends: slices.Repeat([]stats.BackendLoad{load}, backends),
+	}
 	for i := range stats.MaxCanaryOutcomes {
 		report.AddCanary(strconv.Itoa(i), stats.CanaryOutcomes{})
 	}

@@ -42,7 +42,8 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	withoutFormat := []string{OpAbort, OpHeartbeat, OpTake, OpGive, OpDetach, OpBye} // no body, or that of OpStats
 	operations := golden.Matches(`Op\w+ += "(.+?)"`, "messages.go")
 	for op := range operations {
-		if !slices.Contains(withoutFormat, op) && !slices.ContainsFunc(formats, func(f golden.Format) bool { return f.Name == "op-"+op+".json" }) {
+		if !slices.Contains(withoutFormat, op) &&
+			!slices.ContainsFunc(formats, func(f golden.Format) bool { return f.Name == "op-"+op+".json" }) {
 			t.Errorf("the operation %s is missing from this test", op)
 		}
 	}

@@ -114,8 +114,9 @@ type ServedRequest struct {
 
 // Pong is the reply to OpPing.
 type Pong struct {
-	LoopAges     []int64                    `json:"loop_ages"`                      // ms since each event loop last ran
-	Idle         int64                      `json:"idle,omitempty"`                 // ms since any loop had an event; 0 if some loop is busy
+	LoopAges []int64 `json:"loop_ages"` // ms since each event loop last ran
+	// ms since any loop had an event; 0 if some loop is busy
+	Idle         int64                      `json:"idle,omitempty"`
 	Certificates []stats.CertificateRequest `json:"certificate_requests,omitempty"` // see worker.Server.CertificateRequests
 	stats.BanReport
 }

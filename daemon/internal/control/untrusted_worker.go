@@ -53,7 +53,8 @@ func checkReply(reply any) error {
 		r.Active = r.Active[:min(len(r.Active), stats.SampleSize)]
 	case *stats.Clients:
 		for _, l := range []*[]stats.ClientLoad{&r.Addresses, &r.Networks} {
-			*l = slices.DeleteFunc((*l)[:min(len(*l), len(stats.ClientOrders)*stats.TopClients)], func(c stats.ClientLoad) bool { return !c.Network.IsValid() })
+			*l = slices.DeleteFunc((*l)[:min(len(*l), len(stats.ClientOrders)*stats.TopClients)],
+				func(c stats.ClientLoad) bool { return !c.Network.IsValid() })
 		}
 	case *stats.Stats:
 		correctStats(r)

@@ -136,7 +136,8 @@ func TestAKillAtAnyStepOfASaveLosesNothing(t *testing.T) {
 		c.Stderr = &output
 		err := c.Run()
 		saved := strings.Count(output.String(), "saved")
-		if exit := (*exec.ExitError)(nil); err != nil && (!errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL) {
+		if exit := (*exec.ExitError)(nil); err != nil &&
+			(!errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL) {
 			t.Fatalf("step %d: %v\n%s", step, err, output.String())
 		}
 		got, warnings := savedState(t, Dir{dir})
@@ -144,7 +145,8 @@ func TestAKillAtAnyStepOfASaveLosesNothing(t *testing.T) {
 			t.Errorf("killed at step %d, after %d saves: %v", step, saved, warnings)
 		}
 		if got != want[saved] && (err == nil || got != want[saved+1]) {
-			t.Errorf("killed at step %d, after %d saves: the state is %q, want %q or that after the next save", step, saved, got, want[saved])
+			t.Errorf("killed at step %d, after %d saves: the state is %q, want %q or that after the next save",
+				step, saved, got, want[saved])
 		}
 		litter(t, dir)
 		if err == nil {
@@ -261,8 +263,10 @@ func TestDamagedStateFilesAreDetected(t *testing.T) {
 				if c.file == "seed.json" {
 					_, warnings = s.OwnSeed()
 				}
-				if all := strings.Join(warnings, "\n"); got != c.want || !strings.Contains(all, c.warnings) || !strings.Contains(all, "renamed to "+path+".corrupt") {
-					t.Fatalf("%s %s at byte %d of %d: %q, warnings %q; want %q and %q", c.file, name, at, len(text), got, all, c.want, c.warnings)
+				if all := strings.Join(warnings, "\n"); got != c.want || !strings.Contains(all, c.warnings) ||
+					!strings.Contains(all, "renamed to "+path+".corrupt") {
+					t.Fatalf("%s %s at byte %d of %d: %q, warnings %q; want %q and %q",
+						c.file, name, at, len(text), got, all, c.want, c.warnings)
 				}
 				write(t, path, text)
 				if err := os.Remove(path + ".corrupt"); err != nil {

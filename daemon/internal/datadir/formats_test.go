@@ -27,7 +27,10 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	)
 }
 
-var goldenRecord = Record{Generation: state.Generation{Counter: 7, Node: "edge-1"}, Owner: OwnedShared, Objects: "pools: {}", Shared: "id", SharedData: []byte("files")}
+var goldenRecord = Record{
+	Generation: state.Generation{Counter: 7, Node: "edge-1"}, Owner: OwnedShared, Objects: "pools: {}",
+	Shared: "id", SharedData: []byte("files"),
+}
 
 // writeDirectory returns the files of a data directory, by their paths.
 func writeDirectory(t *testing.T) []byte {
@@ -53,7 +56,8 @@ func readDirectory(t *testing.T, text []byte) {
 		t.Fatal(err)
 	}
 	r, trial, warnings, err := d.Last()
-	if err != nil || warnings != nil || r.Generation != goldenRecord.Generation || r.Owner != OwnedShared || trial == nil || trial.Back.Counter != 6 {
+	if err != nil || warnings != nil || r.Generation != goldenRecord.Generation || r.Owner != OwnedShared ||
+		trial == nil || trial.Back.Counter != 6 {
 		t.Errorf("the generation is %+v, the trial %+v: %v, %v", r, trial, warnings, err)
 	}
 	if shared, err := d.ReadShared(r.Shared); !bytes.Equal(shared, goldenRecord.SharedData) {

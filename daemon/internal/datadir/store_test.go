@@ -40,7 +40,8 @@ func TestACorruptStateFileIsSetAsideAndReported(t *testing.T) {
 		runs       uint64
 		warnings   string
 	}{
-		{"a torn record", "generations/000000000003@edge-1.json", func(p string) error { return os.Truncate(p, 90) }, 2, "generation 2@edge-1, the newest"},
+		{"a torn record", "generations/000000000003@edge-1.json", func(p string) error { return os.Truncate(p, 90) },
+			2, "generation 2@edge-1, the newest"},
 		{"a record that is gone", "generations/000000000003@edge-1.json", os.Remove, 2, "generation 2@edge-1, the newest"},
 		{"an edited pointer", "current.json", flip, 3, "renamed to"},
 		{"a pointer that is gone", "current.json", os.Remove, 3, "generation 3@edge-1, the newest"},
@@ -76,7 +77,9 @@ func flip(path string) error {
 
 func TestCorruptOverridesAreReported(t *testing.T) {
 	s := Dir{t.TempDir()}
-	if err := s.WriteOverrides(Overrides{Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: "a:1"}: {Drain: true}}}); err != nil {
+	if err := s.WriteOverrides(Overrides{
+		Backends: map[lb.BackendID]state.Admin{{Pool: "app", Address: "a:1"}: {Drain: true}},
+	}); err != nil {
 		t.Fatal(err)
 	}
 	o, warnings, err := s.ReadOverrides()

@@ -12,7 +12,9 @@ import (
 )
 
 func TestRemoteSourcesAreLimitedToIPAddressesAndInSize(t *testing.T) {
-	for body, want := range map[string]string{`["unix:/run/a.sock"]`: "not an IP address", strings.Repeat("- - a\n", maxListValues/2+1): "values"} {
+	for body, want := range map[string]string{
+		`["unix:/run/a.sock"]`: "not an IP address", strings.Repeat("- - a\n", maxListValues/2+1): "values",
+	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, body) }))
 		s, d := New(Options{}), config.Discovery{HTTP: server.URL}
 		s.Recall(map[string][]config.Backend{d.String(): {{Address: "unix:/run/b.sock"}}})

@@ -28,7 +28,9 @@ func newConsul(d config.Discovery) *consul {
 	if d.Consul.Datacenter != "" {
 		query.Set("dc", d.Consul.Datacenter)
 	}
-	return &consul{api: newRegistry(d, "http://127.0.0.1:8500"), path: "/v1/health/service/" + url.PathEscape(d.Consul.Service) + "?" + query.Encode()}
+	return &consul{
+		api: newRegistry(d, "http://127.0.0.1:8500"), path: "/v1/health/service/" + url.PathEscape(d.Consul.Service) + "?" + query.Encode(),
+	}
 }
 
 // consulInstance is an instance of a service with its node.

@@ -23,7 +23,9 @@ func TestInstancesOfConsulAreFollowed(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel() // queries have a pause of a second
 	r := newFakeRegistry(t)
-	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web", Tag: []string{"prod", "v2"}, Datacenter: "east"}, URL: []string{r.URL}}).(Watcher)
+	s := Open(config.Discovery{
+		Consul: &config.ConsulService{Service: "web", Tag: []string{"prod", "v2"}, Datacenter: "east"}, URL: []string{r.URL},
+	}).(Watcher)
 	const query = "GET /v1/health/service/web?dc=east&tag=prod&tag=v2"
 	r.responses <- response{request: query, header: "X-Consul-Index: 7", body: instances}
 	answer, err := s.Find(t.Context())
@@ -38,9 +40,11 @@ func TestInstancesOfConsulAreFollowed(t *testing.T) {
 		want string
 	}{
 		{response{request: query + "&index=7&wait=1m0s", header: "X-Consul-Index: 9", body: "[]"}, ""}, // the service vanished
-		{response{request: query + "&index=9&wait=1m0s", header: "X-Consul-Index: 4", body: instances}, "10.0.0.1:8080*1, 10.1.0.2:8081*10"},
+		{response{request: query + "&index=9&wait=1m0s", header: "X-Consul-Index: 4", body: instances},
+			"10.0.0.1:8080*1, 10.1.0.2:8081*10"},
 		{response{request: query + "&index=0&wait=1m0s", header: "X-Consul-Index: 4", body: "[]"}, ""}, // 4 was a lower index
-		{response{request: query + "&index=4&wait=1m0s", header: "X-Consul-Index: 5", body: instances}, "10.0.0.1:8080*1, 10.1.0.2:8081*10"},
+		{response{request: query + "&index=4&wait=1m0s", header: "X-Consul-Index: 5", body: instances},
+			"10.0.0.1:8080*1, 10.1.0.2:8081*10"},
 	}
 	for _, step := range steps {
 		r.responses <- step.response

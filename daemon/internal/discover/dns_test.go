@@ -248,7 +248,8 @@ func TestAServerWithoutEDNSIsAskedWithout(t *testing.T) {
 	z := newZone(t)
 	z.change(func() { z.noEDNS = true })
 	z.set(t, "app.internal. A", "app.internal. 30 IN A 10.0.0.1")
-	if got, _, err := find(t, newHosts(config.Discovery{DNS: "app.internal:80", Servers: []netip.AddrPort{z.address}})); got != "10.0.0.1:80*1" || err != nil {
+	if got, _, err := find(t,
+		newHosts(config.Discovery{DNS: "app.internal:80", Servers: []netip.AddrPort{z.address}})); got != "10.0.0.1:80*1" || err != nil {
 		t.Errorf("found %s, %v", got, err)
 	}
 }
@@ -263,7 +264,9 @@ func TestTheNextServerIsAskedWhenOneDoesNotKnow(t *testing.T) {
 		t.Fatal(err)
 	}
 	silent.Close() // now its port is closed
-	s := newHosts(config.Discovery{DNS: "app.internal:80", Servers: []netip.AddrPort{netip.MustParseAddrPort(silent.LocalAddr().String()), broken.address, z.address}})
+	s := newHosts(config.Discovery{
+		DNS: "app.internal:80", Servers: []netip.AddrPort{netip.MustParseAddrPort(silent.LocalAddr().String()), broken.address, z.address},
+	})
 	if got, _, err := find(t, s); got != "10.0.0.1:80*1" || err != nil {
 		t.Errorf("found %s, %v", got, err)
 	}
@@ -312,7 +315,8 @@ func TestServiceRecordsGivePortsWeightsAndBackups(t *testing.T) {
 	along := parse(t, []string{"a.internal. 5 IN A 10.0.0.7", "b.internal. 5 IN A 10.0.0.8", "gone.internal. 5 IN A 10.0.0.9"})
 	z.change(func() { z.extra[name] = along })
 	got, good, err = find(t, s)
-	if want := "10.0.0.7:8080*1000, 10.0.0.7:8081*1, 10.0.0.8:8080*500 backup, 10.0.0.9:8080*1"; got != want || good != 5*time.Second || err != nil {
+	if want := "10.0.0.7:8080*1000, 10.0.0.7:8081*1, 10.0.0.8:8080*500 backup, 10.0.0.9:8080*1"; got != want ||
+		good != 5*time.Second || err != nil {
 		t.Errorf("found %s for %s, %v; want %s", got, good, err, want)
 	}
 }

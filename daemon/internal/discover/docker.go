@@ -32,7 +32,8 @@ func newDocker(d config.Discovery) *docker {
 		api: newRegistry(d, "unix:/var/run/docker.sock"), settings: *d.Docker, udp: d.UDP,
 		list: "/containers/json" + filters(map[string][]string{"status": {"running"}, "health": {"healthy", "none"}}),
 		// Filter the events, because health checks also cause exec events, which change nothing.
-		events: "/events" + filters(map[string][]string{"type": {"container"}, "event": {"start", "die", "pause", "unpause", "health_status"}}),
+		events: "/events" +
+			filters(map[string][]string{"type": {"container"}, "event": {"start", "die", "pause", "unpause", "health_status"}}),
 	}
 }
 

@@ -31,7 +31,10 @@ func TestContainersOfDockerAreFollowed(t *testing.T) {
 	}
 
 	events := make(chan string, 9)
-	r.responses <- response{request: query("/events", `{"event":["start","die","pause","unpause","health_status"],"label":["edge.pool=shop"],"type":["container"]}`), more: events}
+	r.responses <- response{
+		request: query("/events",
+			`{"event":["start","die","pause","unpause","health_status"],"label":["edge.pool=shop"],"type":["container"]}`), more: events,
+	}
 	r.responses <- response{request: list, body: "[]"}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -67,7 +70,8 @@ func TestTheAddressOfAContainerIsFound(t *testing.T) {
 		{config.DockerContainers{Network: "back", Port: 90}, one, "172.19.0.2:90*1"},
 		{config.DockerContainers{Port: 90}, `{"HostConfig":{"NetworkMode":"host"}}`, "127.0.0.1:90*1"},
 		{config.DockerContainers{Network: "front"}, one, "container shop-1: set network to one of its networks: back, shop_default"},
-		{config.DockerContainers{}, strings.Replace(one, `53,"Type":"udp"`, `53,"Type":"tcp"`, 1), "container shop-1: it declares 2 TCP ports; set port"},
+		{config.DockerContainers{}, strings.Replace(one, `53,"Type":"udp"`, `53,"Type":"tcp"`, 1),
+			"container shop-1: it declares 2 TCP ports; set port"},
 	} {
 		c.settings.Label = "shop"
 		r.responses <- response{body: "[" + c.container + "]"}
@@ -88,7 +92,9 @@ func TestTheAddressOfAContainerIsFound(t *testing.T) {
 func TestAContainerWithoutAUDPPortLeavesTheOthersInTheirPool(t *testing.T) {
 	r := newFakeRegistry(t)
 	r.responses <- response{body: strings.Replace(twoContainers, `{"PrivatePort":81,"Type":"tcp"}`, "", 1)}
-	answer, err := Open(config.Discovery{Docker: &config.DockerContainers{Label: "shop"}, UDP: true, URL: []string{r.URL}}).Find(t.Context())
+	answer, err := Open(config.Discovery{
+		Docker: &config.DockerContainers{Label: "shop"}, UDP: true, URL: []string{r.URL},
+	}).Find(t.Context())
 	if got := textOf(answer.Backends); err != nil || got != "172.18.0.2:53*1" || len(answer.Skipped) != 1 {
 		t.Errorf("found %s, skipped %v, error %v", got, answer.Skipped, err)
 	}

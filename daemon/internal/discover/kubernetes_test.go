@@ -21,13 +21,17 @@ const shopSlice = `{"metadata":{"name":"shop-x7k2p","namespace":"prod","resource
 "ports":[{"name":"http","port":8080,"protocol":"TCP"},{"name":"dns","port":53,"protocol":"UDP"},{"name":"metrics","port":9090,"protocol":"TCP"}]}`
 
 func sliceList(items ...string) string {
-	return `{"kind":"EndpointSliceList","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"4720"},"items":[` + strings.Join(items, ",") + `]}`
+	return `{"kind":"EndpointSliceList","apiVersion":"discovery.k8s.io/v1","metadata":{"resourceVersion":"4720"},"items":[` +
+		strings.Join(items, ",") + `]}`
 }
 
 func TestEndpointsOfKubernetesAreFollowed(t *testing.T) {
 	t.Parallel()
 	r := newFakeRegistry(t)
-	s := Open(config.Discovery{Kubernetes: &config.KubernetesService{Service: "shop", Namespace: "prod", Port: "http"}, URL: []string{r.URL}, TokenFile: writeFile(t, "secret\n")}).(Watcher)
+	s := Open(config.Discovery{
+		Kubernetes: &config.KubernetesService{Service: "shop", Namespace: "prod", Port: "http"},
+		URL:        []string{r.URL}, TokenFile: writeFile(t, "secret\n"),
+	}).(Watcher)
 	const list = "GET /apis/discovery.k8s.io/v1/namespaces/prod/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dshop"
 	const first = "10.244.1.5:8080*1, 10.244.2.7:8080*1 backup, 10.244.4.1:8080*1"
 	r.responses <- response{request: list, token: "Bearer secret", body: sliceList(shopSlice)}
@@ -37,14 +41,18 @@ func TestEndpointsOfKubernetesAreFollowed(t *testing.T) {
 	}
 
 	// A pod is ready in another slice, then its old slice ends.
-	other := strings.NewReplacer("shop-x7k2p", "shop-abcde", "10.244.1.5", "10.244.2.7", `"10.244.2.7"],"conditions":{"ready":false`, `"10.244.9.9"],"conditions":{"ready":false`).Replace(shopSlice)
+	other := strings.NewReplacer("shop-x7k2p", "shop-abcde", "10.244.1.5", "10.244.2.7",
+		`"10.244.2.7"],"conditions":{"ready":false`, `"10.244.9.9"],"conditions":{"ready":false`).Replace(shopSlice)
 	change := func(kind, object string) string { return fmt.Sprintf(`{"type":%q,"object":%s}`+"\n", kind, object) }
 	changes := make(chan string, 9)
 	r.responses <- response{request: list + "&watch=1&resourceVersion=4720", token: "Bearer secret", more: changes}
 	steps := []struct{ want, next string }{
 		{first, change("ADDED", other)},
-		{"10.244.1.5:8080*1, 10.244.2.7:8080*1, 10.244.4.1:8080*1, 10.244.9.9:8080*1 backup", change("BOOKMARK", `{"metadata":{"resourceVersion":"5000"}}`) + change("DELETED", shopSlice)},
-		{"10.244.2.7:8080*1, 10.244.4.1:8080*1, 10.244.9.9:8080*1 backup", change("ERROR", `{"kind":"Status","status":"Failure","message":"too old resource version: 1 (2)","reason":"Expired","code":410}`)},
+		{"10.244.1.5:8080*1, 10.244.2.7:8080*1, 10.244.4.1:8080*1, 10.244.9.9:8080*1 backup",
+			change("BOOKMARK", `{"metadata":{"resourceVersion":"5000"}}`) + change("DELETED", shopSlice)},
+		{"10.244.2.7:8080*1, 10.244.4.1:8080*1, 10.244.9.9:8080*1 backup",
+			change("ERROR",
+				`{"kind":"Status","status":"Failure","message":"too old resource version: 1 (2)","reason":"Expired","code":410}`)},
 	}
 	err = s.Watch(t.Context(), func(found Answer) {
 		if got := textOf(found.Backends); len(steps) == 0 || got != steps[0].want {
@@ -65,7 +73,8 @@ func TestThePortOfAServiceIsFound(t *testing.T) {
 		{"9090", shopSlice, "10.244.1.5:9090*1"},
 		{"", strings.Replace(shopSlice, `,"protocol":"TCP"}]`, `,"protocol":"SCTP"}]`, 1), "10.244.1.5:8080*1"},
 		{"", shopSlice, "endpoint slice shop-x7k2p: the service has the ports http, metrics; set port to one of them"},
-		{"web", shopSlice, "endpoint slice shop-x7k2p: the service has no TCP or UDP port web; it has http (TCP), dns (UDP), metrics (TCP)"},
+		{"web", shopSlice,
+			"endpoint slice shop-x7k2p: the service has no TCP or UDP port web; it has http (TCP), dns (UDP), metrics (TCP)"},
 		{"dns", shopSlice, "10.244.1.5:53*1"},
 		{"53", strings.Replace(shopSlice, "9090", "53", 1), "10.244.1.5:53*1"},
 		{"http", `{"metadata":{"name":"a"},"endpoints":[{"addresses":["10.0.0.1"]}],"ports":null}`, ""},

@@ -116,7 +116,9 @@ func (a *registry) secure(texts [][]byte) (*tls.Config, error) {
 // newClient returns a client that detects a dead server within a minute, also while it waits for
 // changes.
 func (a *registry) newClient(secure *tls.Config) *http.Client {
-	dialer := net.Dialer{Timeout: dialTime, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3}}
+	dialer := net.Dialer{
+		Timeout: dialTime, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3},
+	}
 	return &http.Client{Transport: &http.Transport{
 		Proxy: http.ProxyFromEnvironment,
 		DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {

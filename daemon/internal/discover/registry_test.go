@@ -101,7 +101,8 @@ func TestAnotherServerOfARegistryIsUsedWhenOneFails(t *testing.T) {
 	a, b := newFakeRegistry(t), newFakeRegistry(t)
 	s := Open(config.Discovery{Consul: &config.ConsulService{Service: "web"}, URL: []string{a.URL, b.URL + "/"}})
 	a.responses <- response{status: 500, body: "No cluster leader\n"}
-	if _, err := s.Find(t.Context()); err == nil || !strings.HasSuffix(err.Error(), "responded 500 Internal Server Error: No cluster leader") {
+	if _, err := s.Find(t.Context()); err == nil ||
+		!strings.HasSuffix(err.Error(), "responded 500 Internal Server Error: No cluster leader") {
 		t.Errorf("the error is %v", err)
 	}
 	for range 2 {

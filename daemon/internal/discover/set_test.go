@@ -292,7 +292,8 @@ func TestNamesAreLookedUpOftenAndAtOnceAfterARefresh(t *testing.T) {
 			err  error
 			time time.Duration
 			gone bool
-		}{{errors.New("timeout"), time.Hour, false}, {errNoName, 29 * time.Second, false}, {errNoName, 11 * time.Second, true}, {nil, 10 * time.Second, false}} {
+		}{{errors.New("timeout"), time.Hour, false}, {errNoName, 29 * time.Second, false},
+			{errNoName, 11 * time.Second, true}, {nil, 10 * time.Second, false}} {
 			source.say(step.err, time.Hour, "10.0.0.1:80")
 			time.Sleep(step.time)
 			if r.Sources()[0].Gone != step.gone {

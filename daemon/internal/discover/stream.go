@@ -17,7 +17,9 @@ var errFindAgain = errors.New("the source no longer has the changes since the la
 
 // follow decodes the JSON values of a response until it ends. It passes each to apply, and calls
 // report after changes, at most every reportEvery. If report returns true, follow calls it again.
-func follow[T any](ctx context.Context, body io.Reader, apply func(T) (changed bool, err error), report func() (again bool, err error)) error {
+func follow[T any](
+	ctx context.Context, body io.Reader, apply func(T) (changed bool, err error), report func() (again bool, err error),
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	values, ended := make(chan T), make(chan error, 1)

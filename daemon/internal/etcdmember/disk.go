@@ -63,7 +63,8 @@ func (m *Manager) dir(name string) string { return filepath.Join(m.opts.DataDir,
 // retire moves a replaced store's data aside for diagnosis. It is kept until the next store is replaced.
 func (m *Manager) retire(old identity) {
 	if _, err := os.Stat(m.dir(old.name())); err == nil {
-		m.report("keep the data of the replaced store", errors.Join(removeAll(m.dir("replaced")), os.Rename(m.dir(old.name()), m.dir("replaced"))))
+		m.report("keep the data of the replaced store",
+			errors.Join(removeAll(m.dir("replaced")), os.Rename(m.dir(old.name()), m.dir("replaced"))))
 	}
 }
 

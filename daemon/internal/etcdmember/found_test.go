@@ -130,7 +130,9 @@ func TestOfTwoStoresThatBeganInOneClusterTheOneInUseOrMoreNodesWin(t *testing.T)
 		}
 		for i, want := range c.want {
 			own := peers[fmt.Sprint(i)]
-			m := &Manager{opts: Options{Node: fmt.Sprint(i)}, peers: peers, saved: saved{Store: own.Store, Roster: own.Roster, Member: own.Member}}
+			m := &Manager{
+				opts: Options{Node: fmt.Sprint(i)}, peers: peers, saved: saved{Store: own.Store, Roster: own.Roster, Member: own.Member},
+			}
 			if own.Serving {
 				m.hadQuorum = time.Now()
 			}

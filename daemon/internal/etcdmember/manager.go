@@ -454,7 +454,8 @@ func (m *Manager) released() bool {
 	}
 	voters := m.saved.Roster.voters()
 	if m.noQuorum != nil { // an election may be in progress, and a busy node may look dead
-		return time.Since(m.hadQuorum) > suspectAfter && len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
+		return time.Since(m.hadQuorum) > suspectAfter &&
+			len(filter(voters, func(v member) bool { return m.nodeOf(v).Running })) <= len(voters)/2
 	}
 	return next(m.seats(), m.spares()).verb == rest
 }

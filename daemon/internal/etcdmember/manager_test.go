@@ -437,7 +437,8 @@ func TestAQuorumIsLostUnlessAVoterHasJustStarted(t *testing.T) {
 		opened, started time.Time
 		want            bool
 	}{
-		"most voters are dead":        {[]api.Peer{a, {Member: steering.Member{Name: "b"}, State: api.PeerDead}, alive("d", long)}, long, now, true},
+		"most voters are dead": {[]api.Peer{a, {Member: steering.Member{Name: "b"}, State: api.PeerDead}, alive("d", long)},
+			long, now, true},
 		"only gossip reaches them":    {[]api.Peer{a, b, alive("d", now)}, long, long, true},
 		"a partition has just healed": {[]api.Peer{a, alive("b", now)}, long, long, false},
 		"a member has just started":   {[]api.Peer{a, b}, long, now, false},

@@ -225,7 +225,8 @@ func (m *Manager) leaving() bool {
 // unfit returns the reason why this node cannot start a new member, or nil.
 func (m *Manager) unfit() error {
 	if m.address.Port() > math.MaxUint16-peerOffset {
-		return fmt.Errorf("the store needs the ports up to %d, which follow the port of cluster.bind: choose a lower port there", peerOffset)
+		return fmt.Errorf("the store needs the ports up to %d, which follow the port of cluster.bind: choose a lower port there",
+			peerOffset)
 	}
 	if err := checkSpace(m.opts.DataDir, joinSpace); err != nil {
 		return err
@@ -256,8 +257,11 @@ func (m *Manager) startProcess(c credentials, args ...string) error {
 		return err
 	}
 	m.digest = digestOf(program)
-	args = append(args, "-name", m.opts.Node, "-client", offset(m.address, clientOffset).String(), "-peer", offset(m.address, peerOffset).String())
-	m.process, err = launch{program: program, runDir: m.opts.RunDir, dataDir: m.dir(c.name), tag: m.tag(c), credentials: c, args: args}.start()
+	args = append(args, "-name", m.opts.Node, "-client", offset(m.address, clientOffset).String(),
+		"-peer", offset(m.address, peerOffset).String())
+	m.process, err = launch{
+		program: program, runDir: m.opts.RunDir, dataDir: m.dir(c.name), tag: m.tag(c), credentials: c, args: args,
+	}.start()
 	m.worked, m.outdated = time.Now(), time.Time{}
 	return err
 }

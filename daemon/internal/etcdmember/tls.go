@@ -77,7 +77,9 @@ func (c credentials) dial(endpoints ...string) (*clientv3.Client, error) {
 	redial := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
 	return clientv3.New(clientv3.Config{
 		Endpoints: endpoints, Logger: zap.NewNop(),
-		TLS:               &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: roots, ServerName: c.name, MinVersion: tls.VersionTLS13},
+		TLS: &tls.Config{
+			Certificates: []tls.Certificate{own}, RootCAs: roots, ServerName: c.name, MinVersion: tls.VersionTLS13,
+		},
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		DialOptions: []grpc.DialOption{
 			grpc.WithConnectParams(grpc.ConnectParams{Backoff: redial, MinConnectTimeout: 5 * time.Second}),

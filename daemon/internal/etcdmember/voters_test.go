@@ -199,7 +199,9 @@ func TestNodesAgreeOnOneStoreInAnyOrderAndNoIncarnationIsUsedTwice(t *testing.T)
 				set(i, merge(nodes[i], nodes[peer]))
 				continue
 			}
-			set(i, identity{ID: id + 1, Recoveries: nodes[i].Recoveries + min(nodes[i].Incarnation, 1), Incarnation: nodes[i].Incarnation + 1})
+			set(i, identity{
+				ID: id + 1, Recoveries: nodes[i].Recoveries + min(nodes[i].Incarnation, 1), Incarnation: nodes[i].Incarnation + 1,
+			})
 			if !newest.exists() || nodes[i].Recoveries > newest.Recoveries {
 				newest = nodes[i]
 			}

@@ -136,7 +136,8 @@ func (p *Policy) Survey(as *privilege.User) Survey {
 		root := resolve(f.Root)
 		if secret := p.exposes(root); secret != "" {
 			s.Problems = append(s.Problems, Problem{Root: f.Root, IsSecret: true, Err: f.ErrorAt(
-				fmt.Sprintf("the folder %s would expose %s", f.Root, secret), "keep public files in a folder of their own, such as /srv/www")})
+				fmt.Sprintf("the folder %s would expose %s", f.Root, secret),
+				"keep public files in a folder of their own, such as /srv/www")})
 			continue
 		}
 		if err := privilege.CheckReadable(as, f.Root+"/."); err != nil {

@@ -88,7 +88,9 @@ func backendOf(b *config.Backend, id lb.BackendID, h lb.Health, a state.Admin, l
 		out.Took = r.Last[0].Took
 	}
 	if e := l.Ejected; e != nil {
-		out.Ejected = &admin.Ejection{Since: e.Since, Until: e.Until, Reason: string(e.Reason), Times: e.Times, Workers: l.Ejecting, Of: l.Workers}
+		out.Ejected = &admin.Ejection{
+			Since: e.Since, Until: e.Until, Reason: string(e.Reason), Times: e.Times, Workers: l.Ejecting, Of: l.Workers,
+		}
 	}
 	return out
 }
@@ -198,10 +200,12 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 		switch {
 		case p.Backends == 0 && picking()[p.Name]:
 		case p.Backends == 0 && p.Discover != "":
-			all = append(all, api.Problem{Subject: "pool " + p.Name, Kind: kindUnusable, Text: "is empty: " + p.Discover + " has no usable backend",
-				Do: "start or register a backend, or correct `discover` of the pool"})
+			all = append(all,
+				api.Problem{Subject: "pool " + p.Name, Kind: kindUnusable, Text: "is empty: " + p.Discover + " has no usable backend",
+					Do: "start or register a backend, or correct `discover` of the pool"})
 		case p.Backends == 0:
-			all = append(all, api.Problem{Subject: "pool " + p.Name, Text: "is empty: it lists no backend", Do: "add a backend, or remove the pool"})
+			all = append(all,
+				api.Problem{Subject: "pool " + p.Name, Text: "is empty: it lists no backend", Do: "add a backend, or remove the pool"})
 		case p.Usable == 0:
 			all = append(all, api.Problem{Subject: "pool " + p.Name,
 				Kind: kindUnusable, Text: "has no usable backend", Do: "lbctl backend list --pool " + p.Name})
@@ -227,7 +231,9 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			if byRole[b.Pool] {
 				do = "fix the backend, unless it is a standby; do not drain a standby, or it cannot take over"
 			}
-			all = append(all, api.Problem{Subject: "backend " + b.ID, Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: cmp.Or(b.CheckFix, do)})
+			all = append(all, api.Problem{
+				Subject: "backend " + b.ID, Kind: "down", Text: strings.TrimSuffix("is down: "+b.Check, ": "), Do: cmp.Or(b.CheckFix, do),
+			})
 		}
 	}
 	return all
@@ -317,7 +323,8 @@ func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Prob
 		} else if !p.OneAtATime() {
 			do += ", and set balance: first"
 		}
-		all = append(all, api.Problem{Subject: "pool " + p.Name, Text: text, Do: do + "; if all accept writes by design, remove the role from the check"})
+		all = append(all,
+			api.Problem{Subject: "pool " + p.Name, Text: text, Do: do + "; if all accept writes by design, remove the role from the check"})
 	}
 	return all
 }

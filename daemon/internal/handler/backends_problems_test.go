@@ -64,7 +64,8 @@ func TestBackendsThatFailAlikeAreOneProblemWithTheirPool(t *testing.T) {
 	})}
 	relateProblems(&s)
 	got := verdict.Fold(s.Problems)
-	if len(got) != 2 || len(got[0].Related) != 3 || got[0].Related[0] != "pool blog has no usable backend" || got[1].Subject != "backend shop/c:1" {
+	if len(got) != 2 || len(got[0].Related) != 3 || got[0].Related[0] != "pool blog has no usable backend" ||
+		got[1].Subject != "backend shop/c:1" {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -27,25 +27,31 @@ type backupPart struct {
 // it during a restore.
 func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 	return []backupPart{
-		{"certificates", func() any { return c.parts.Certificates.Store().List() }, restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
-			return api.ChangeResult{}, c.parts.Certificates.Restore(ctx, all, a.DryRun)
-		})},
-		{"files", func() any { return objects.Files }, restorePart(func(_ context.Context, all map[string]api.File, _ api.ChangeOptions) (api.ChangeResult, error) {
-			objects.Files = all
-			return api.ChangeResult{}, nil
-		})},
-		{"config", func() any { return string(objects.Text) }, restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
-			objects.Text = []byte(text)
-			return c.parts.Node.Config().RestoreObjects(ctx, objects, a)
-		})},
-		{"overrides", func() any { return c.parts.Node.BackupOverrides() }, restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
-			return api.ChangeResult{}, c.parts.Node.RestoreOverrides(ctx, o, a)
-		})},
+		{"certificates", func() any { return c.parts.Certificates.Store().List() },
+			restorePart(func(ctx context.Context, all []acme.Record, a api.ChangeOptions) (api.ChangeResult, error) {
+				return api.ChangeResult{}, c.parts.Certificates.Restore(ctx, all, a.DryRun)
+			})},
+		{"files", func() any { return objects.Files },
+			restorePart(func(_ context.Context, all map[string]api.File, _ api.ChangeOptions) (api.ChangeResult, error) {
+				objects.Files = all
+				return api.ChangeResult{}, nil
+			})},
+		{"config", func() any { return string(objects.Text) },
+			restorePart(func(ctx context.Context, text string, a api.ChangeOptions) (api.ChangeResult, error) {
+				objects.Text = []byte(text)
+				return c.parts.Node.Config().RestoreObjects(ctx, objects, a)
+			})},
+		{"overrides", func() any { return c.parts.Node.BackupOverrides() },
+			restorePart(func(ctx context.Context, o node.BackupOverrides, a api.ChangeOptions) (api.ChangeResult, error) {
+				return api.ChangeResult{}, c.parts.Node.RestoreOverrides(ctx, o, a)
+			})},
 	}
 }
 
 // restorePart decodes the state of a part.
-func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (api.ChangeResult, error)) func(context.Context, json.RawMessage, api.ChangeOptions) (api.ChangeResult, error) {
+func restorePart[State any](do func(context.Context, State, api.ChangeOptions) (api.ChangeResult, error)) func(
+	context.Context, json.RawMessage, api.ChangeOptions,
+) (api.ChangeResult, error) {
 	return func(ctx context.Context, text json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error) {
 		var s State
 		if err := json.Unmarshal(text, &s); err != nil {
@@ -60,7 +66,10 @@ func (c adminHandler) Backup(context.Context) (admin.Backup, error) {
 	if err := c.parts.Node.Config().CheckBackup(); err != nil {
 		return admin.Backup{}, apiError(err)
 	}
-	b := admin.Backup{Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.parts.Node.Snapshot().Config.Node.Name, Parts: map[string]json.RawMessage{}}
+	b := admin.Backup{
+		Version: admin.BackupVersion, Time: time.Now().UTC(), Node: c.parts.Node.Snapshot().Config.Node.Name,
+		Parts: map[string]json.RawMessage{},
+	}
 	for _, p := range c.backupParts(c.parts.Node.Config().BackupObjects()) {
 		text, err := json.Marshal(p.save())
 		if err != nil {
@@ -111,7 +120,8 @@ func checkBackup(b admin.Backup, parts []backupPart) error {
 	slices.Sort(unknown)
 	switch {
 	case b.Version != admin.BackupVersion:
-		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Hint: "restore it with the version of lbd that made it, then upgrade",
+		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest,
+			Hint:   "restore it with the version of lbd that made it, then upgrade",
 			Detail: fmt.Sprintf("the backup has format %d, this lbd reads format %d", b.Version, admin.BackupVersion)}
 	case unknown != nil:
 		return &admin.Error{Status: http.StatusBadRequest, Code: admin.CodeRequest, Hint: "restore it with the version of lbd that made it",

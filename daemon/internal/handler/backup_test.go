@@ -19,8 +19,10 @@ func TestABackupOfAnotherFormatIsRefused(t *testing.T) {
 	}{
 		{"this format", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"config": document, "overrides": []byte("{}")}}, ""},
 		{"a backup without overrides", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"config": document}}, ""},
-		{"a later format", admin.Backup{Version: 2, Parts: map[string]json.RawMessage{"config": document}}, "the backup has format 2, this lbd reads format 1"},
-		{"a part of a later lbd", admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"config": document, "quotas": []byte("{}")}}, "quotas"},
+		{"a later format", admin.Backup{Version: 2, Parts: map[string]json.RawMessage{"config": document}},
+			"the backup has format 2, this lbd reads format 1"},
+		{"a part of a later lbd",
+			admin.Backup{Version: 1, Parts: map[string]json.RawMessage{"config": document, "quotas": []byte("{}")}}, "quotas"},
 		{"no document", admin.Backup{Version: 1}, "has no shared configuration"},
 	} {
 		err := checkBackup(c.backup, parts)

@@ -55,7 +55,8 @@ func cacheTraffic(samples []stats.Sample) []admin.CacheTraffic {
 		i := slices.IndexFunc(all, func(t admin.CacheTraffic) bool { return t.Listener == listener && t.Pool == pool })
 		if i < 0 {
 			i = len(all)
-			all = append(all, admin.CacheTraffic{Listener: listener, Pool: pool, Requests: map[string]float64{}, Bytes: map[string]float64{}})
+			all = append(all,
+				admin.CacheTraffic{Listener: listener, Pool: pool, Requests: map[string]float64{}, Bytes: map[string]float64{}})
 		}
 		if isRequests {
 			all[i].Requests[x.Label("result")] += x.Value

@@ -60,9 +60,15 @@ func (c adminHandler) Capture(ctx context.Context, o admin.CaptureRequest, to io
 func noCapture(err error) error {
 	switch {
 	case errors.Is(err, l4.ErrNoFastpath):
-		return &admin.Error{Status: http.StatusServiceUnavailable, Code: admin.CodeMissing, Detail: "the fast path is off on this node, so there are no packets to capture", Hint: "`lbctl status` shows the reason; use tcpdump for the packets that the kernel receives"}
+		return &admin.Error{
+			Status: http.StatusServiceUnavailable, Code: admin.CodeMissing,
+			Detail: "the fast path is off on this node, so there are no packets to capture",
+			Hint:   "`lbctl status` shows the reason; use tcpdump for the packets that the kernel receives",
+		}
 	case errors.Is(err, l4.ErrCapturing):
-		return &admin.Error{Status: http.StatusServiceUnavailable, Code: admin.CodeBusy, Detail: "another capture is running; a node runs one at a time"}
+		return &admin.Error{
+			Status: http.StatusServiceUnavailable, Code: admin.CodeBusy, Detail: "another capture is running; a node runs one at a time",
+		}
 	}
 	return err
 }

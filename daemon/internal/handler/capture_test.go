@@ -34,7 +34,8 @@ func TestACaptureIsAskedForInWords(t *testing.T) {
 		}
 	}
 	for _, o := range []admin.CaptureRequest{
-		{Flow: "here"}, {Flow: "192.0.2.10:80 192.0.2.10:80 192.0.2.10:80"}, {Packets: -1}, {Seconds: 100_000}, {Snaplen: 9000}, {Verdict: "maybe"}, {Reason: "no_route"},
+		{Flow: "here"}, {Flow: "192.0.2.10:80 192.0.2.10:80 192.0.2.10:80"}, {Packets: -1}, {Seconds: 100_000},
+		{Snaplen: 9000}, {Verdict: "maybe"}, {Reason: "no_route"},
 	} {
 		var e *admin.Error
 		if _, err := captureOf(o); !errors.As(err, &e) || e.Code != admin.CodeRequest {
@@ -50,19 +51,23 @@ func (s seeing) Capture(_ context.Context, _ l4.Capture, see func(l4.PacketSampl
 	if s.err != nil {
 		return l4.Captured{}, s.err
 	}
-	return l4.Captured{Packets: 1}, see(l4.PacketSample{At: time.Now(), Verdict: "drop", Reason: lb.XDPNoOwner, Ifindex: 1, Length: 60, Frame: make([]byte, 60)})
+	return l4.Captured{Packets: 1}, see(l4.PacketSample{
+		At: time.Now(), Verdict: "drop", Reason: lb.XDPNoOwner, Ifindex: 1, Length: 60, Frame: make([]byte, 60),
+	})
 }
 
 func TestAnUnavailableCaptureReportsTheReason(t *testing.T) {
 	for code, c := range map[string]Capturer{admin.CodeMissing: nil, admin.CodeBusy: seeing{l4.ErrCapturing}} {
 		var e *admin.Error
-		if _, err := (adminHandler{Parts{Packets: c}}).Capture(t.Context(), admin.CaptureRequest{}, new(bytes.Buffer)); !errors.As(err, &e) || e.Code != code {
+		if _, err := (adminHandler{Parts{Packets: c}}).Capture(t.Context(), admin.CaptureRequest{},
+			new(bytes.Buffer)); !errors.As(err, &e) || e.Code != code {
 			t.Errorf("want %s: %v", code, err)
 		}
 	}
 	var b bytes.Buffer
 	done, err := adminHandler{Parts{Packets: seeing{}}}.Capture(t.Context(), admin.CaptureRequest{}, &b)
-	if err != nil || done.Packets != 1 || !bytes.Contains(b.Bytes(), []byte("drop xdp_no_owner")) || !bytes.Contains(b.Bytes(), []byte("lo")) {
+	if err != nil || done.Packets != 1 || !bytes.Contains(b.Bytes(), []byte("drop xdp_no_owner")) ||
+		!bytes.Contains(b.Bytes(), []byte("lo")) {
 		t.Errorf("%+v, %v: % x", done, err, b.Bytes())
 	}
 }

@@ -68,7 +68,10 @@ func (r *Keyring) change(o admin.KeyChange, by string) error {
 		if err := r.save(keys); err != nil {
 			return err
 		}
-		r.Note(lb.Event{Kind: "cluster.key", Subject: keys[0].Name(), Detail: fmt.Sprintf("%s by %s; the node now has %d keys", o.Action, by, len(keys))})
+		r.Note(lb.Event{
+			Kind: "cluster.key", Subject: keys[0].Name(),
+			Detail: fmt.Sprintf("%s by %s; the node now has %d keys", o.Action, by, len(keys)),
+		})
 	}
 	return nil
 }
@@ -80,30 +83,40 @@ func (r *Keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, err
 		parsed, err := cluster.ParseKeys([]byte(o.Key))
 		switch {
 		case err != nil || len(parsed) != 1:
-			return nil, keyProblem(http.StatusBadRequest, admin.CodeRequest, "create a key with `lbctl cluster key new`", "not a key: a key has 64 hexadecimal digits")
+			return nil, keyProblem(http.StatusBadRequest, admin.CodeRequest, "create a key with `lbctl cluster key new`",
+				"not a key: a key has 64 hexadecimal digits")
 		case slices.Contains(had, parsed[0]):
 			return had, nil
 		case len(had) == 2:
-			return nil, keyProblem(http.StatusConflict, admin.CodeConflict, "finish the current rotation with `lbctl cluster key remove`", "the node already has two keys, %s and %s", had[0].Name(), had[1].Name())
+			return nil, keyProblem(http.StatusConflict, admin.CodeConflict,
+				"finish the current rotation with `lbctl cluster key remove`", "the node already has two keys, %s and %s",
+				had[0].Name(), had[1].Name())
 		}
 		return append(had, parsed[0]), nil
 	}
 	at := slices.IndexFunc(had, func(k cluster.Key) bool { return k.Name() == o.Key || k.String() == o.Key })
 	switch {
 	case at < 0:
-		return nil, keyProblem(http.StatusNotFound, admin.CodeNotFound, "`lbctl cluster key list` lists the keys", "this node has no key %q", short(o.Key))
+		return nil, keyProblem(http.StatusNotFound, admin.CodeNotFound, "`lbctl cluster key list` lists the keys",
+			"this node has no key %q", short(o.Key))
 	case o.Action == "use" && at == 0:
 		return had, nil
 	case o.Action == "use":
-		if without := r.nodesWhere(func(names []string) bool { return !slices.Contains(names, had[at].Name()) }); without != nil && !o.Force {
-			return nil, keyProblem(http.StatusConflict, admin.CodeConflict, "run `lbctl cluster key add` on these nodes first, or use --force", "%s would be locked out, because they lack key %s", strings.Join(without, ", "), had[at].Name())
+		if without := r.nodesWhere(func(names []string) bool { return !slices.Contains(names, had[at].Name()) }); without != nil &&
+			!o.Force {
+			return nil, keyProblem(http.StatusConflict, admin.CodeConflict,
+				"run `lbctl cluster key add` on these nodes first, or use --force",
+				"%s would be locked out, because they lack key %s", strings.Join(without, ", "), had[at].Name())
 		}
 		return []cluster.Key{had[at], had[1-at]}, nil
 	case o.Action == "remove" && at == 0:
-		return nil, keyProblem(http.StatusConflict, admin.CodeConflict, "switch to another key first with `lbctl cluster key use`", "this node signs with key %s", had[0].Name())
+		return nil, keyProblem(http.StatusConflict, admin.CodeConflict,
+			"switch to another key first with `lbctl cluster key use`", "this node signs with key %s", had[0].Name())
 	case o.Action == "remove":
 		if using := r.nodesWhere(func(names []string) bool { return names[0] == had[at].Name() }); using != nil && !o.Force {
-			return nil, keyProblem(http.StatusConflict, admin.CodeConflict, "run `lbctl cluster key use` on these nodes first, or use --force", "%s still sign with key %s", strings.Join(using, ", "), had[at].Name())
+			return nil, keyProblem(http.StatusConflict, admin.CodeConflict,
+				"run `lbctl cluster key use` on these nodes first, or use --force", "%s still sign with key %s",
+				strings.Join(using, ", "), had[at].Name())
 		}
 		return []cluster.Key{had[0]}, nil
 	}
@@ -141,7 +154,8 @@ func (r *Keyring) save(keys []cluster.Key) error {
 		mode = was.Mode().Perm()
 	}
 	if err := renameio.WriteFile(r.File, []byte(text), mode); err != nil {
-		return keyProblem(http.StatusInsufficientStorage, admin.CodeState, "free disk space, or give lbd write permission", "%v; the keys are unchanged", err)
+		return keyProblem(http.StatusInsufficientStorage, admin.CodeState, "free disk space, or give lbd write permission",
+			"%v; the keys are unchanged", err)
 	}
 	if err := r.Cluster.SetKeys(keys); err != nil {
 		return err

@@ -69,7 +69,8 @@ func TestAKeyIsUsedWhenAllNodesHaveItAndRemovedWhenNoNodeSignsWithIt(t *testing.
 func joined(t *testing.T, name string, join []string, key cluster.Key) *cluster.Cluster {
 	t.Helper()
 	c, err := cluster.Open(cluster.Options{
-		Name: "t", Self: steering.Member{Name: name, Address: netip.MustParseAddr("127.0.0.1"), Weight: 1}, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key},
+		Name: "t", Self: steering.Member{Name: name, Address: netip.MustParseAddr("127.0.0.1"), Weight: 1},
+		Bind: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Keys: []cluster.Key{key},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -101,7 +101,10 @@ func (e *explanation) flow(q admin.ExplainRequest) error {
 		}
 		if e.fromThisNode(t.Src.Addr()) {
 			e.out.Verdict = fmt.Sprintf("service %s does not get the flow, because %s", w.Service, localClients)
-			*w = admin.PacketPath{Tuple: w.Tuple, VIP: w.VIP, Service: w.Service, Row: -1, Slot: -1, Why: []string{t.Src.Addr().String() + " is an address of this node"}}
+			*w = admin.PacketPath{
+				Tuple: w.Tuple, VIP: w.VIP, Service: w.Service, Row: -1, Slot: -1,
+				Why: []string{t.Src.Addr().String() + " is an address of this node"},
+			}
 		}
 		return nil
 	}
@@ -435,7 +438,9 @@ func (e *explanation) pool(name string) (balance string) {
 }
 
 // backendChoices puts the verdicts of state.Select about the backends of a pool into words.
-func backendChoices(p *config.Pool, backends []admin.Backend, loads map[lb.BackendID]stats.BackendLoad) ([]admin.BackendChoice, state.Availability) {
+func backendChoices(
+	p *config.Pool, backends []admin.Backend, loads map[lb.BackendID]stats.BackendLoad,
+) ([]admin.BackendChoice, state.Availability) {
 	facts := make([]state.Backend, len(backends))
 	for i, b := range backends {
 		facts[i] = factsOf(b)

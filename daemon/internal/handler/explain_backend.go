@@ -33,7 +33,9 @@ func (c adminHandler) ExplainBackend(ctx context.Context, id string) (admin.Back
 // maxEvents bounds the events of an explanation.
 const maxEvents = 20
 
-func explainBackend(s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, events []lb.Event, name string) (admin.BackendExplanation, error) {
+func explainBackend(
+	s *node.Snapshot, stats stats.Stats, reports []api.HealthReport, events []lb.Event, name string,
+) (admin.BackendExplanation, error) {
 	var id lb.BackendID
 	if err := id.UnmarshalText([]byte(name)); err != nil {
 		return admin.BackendExplanation{}, err
@@ -114,7 +116,8 @@ func reasonsOf(b admin.Backend, p *config.Pool, r api.HealthReport) []string {
 		why = append(why, pathProblem(b).Text)
 	}
 	if e := b.Ejected; e != nil {
-		why = append(why, fmt.Sprintf("ejected%s because its requests fail, from %s until %s (%s), %s in a row", byWorkers(e), timeText(e.Since), timeText(e.Until), e.Reason, times(e.Times)))
+		why = append(why, fmt.Sprintf("ejected%s because its requests fail, from %s until %s (%s), %s in a row",
+			byWorkers(e), timeText(e.Since), timeText(e.Until), e.Reason, times(e.Times)))
 	}
 	if b.Disable {
 		why = append(why, "disabled by an operator; requests in progress are aborted")
@@ -137,7 +140,8 @@ func checkReason(p *config.Pool, r api.HealthReport) string {
 	case c == nil:
 		return "the pool has no health check, so the backend counts as up"
 	case r.ByPeers:
-		return fmt.Sprintf("%s other nodes check the backend (%s), and this node uses their result: %s since %s (%s)", number(r.PeersUp+r.PeersDown), checkText(c), r.Health, timeText(r.Since), r.Reason)
+		return fmt.Sprintf("%s other nodes check the backend (%s), and this node uses their result: %s since %s (%s)",
+			number(r.PeersUp+r.PeersDown), checkText(c), r.Health, timeText(r.Since), r.Reason)
 	case r.Health == lb.Unknown && p.AwaitsCheck():
 		return fmt.Sprintf("the health check (%s) has not passed yet, and a new backend gets no traffic until then", checkText(c))
 	case len(r.Last) == 0:
@@ -149,7 +153,8 @@ func checkReason(p *config.Pool, r api.HealthReport) string {
 	}
 	text := fmt.Sprintf("the health check (%s) %s %s: %s", checkText(c), last, streak(r.Streak), r.Last[0].Detail)
 	if r.Health == lb.Unknown {
-		return fmt.Sprintf("%s; until it passes once or fails %d times in a row, the backend gets traffic only if no other is up", text, c.Fall)
+		return fmt.Sprintf("%s; until it passes once or fails %d times in a row, the backend gets traffic only if no other is up",
+			text, c.Fall)
 	}
 	text += fmt.Sprintf("; %s since %s", r.Health, timeText(r.Since))
 	if r.Reason != "" && r.Reason != r.Last[0].Detail {

@@ -24,14 +24,16 @@ func (e *explanation) quicID(q admin.ExplainRequest) error {
 		return badRequest("no listener has `http3: true`, so this node reads no connection IDs")
 	}
 	if len(id) != quicid.Len {
-		e.out.Verdict = fmt.Sprintf("the ID has %d bytes, but lbd's IDs have %d: use the destination ID from a client packet sent after the handshake", len(id), quicid.Len)
+		e.out.Verdict = fmt.Sprintf("the ID has %d bytes, but lbd's IDs have %d: "+
+			"use the destination ID from a client packet sent after the handshake", len(id), quicid.Len)
 		return nil
 	}
 	target, ours := quicid.NewKey(secret).Target([quicid.Len]byte(id))
 	nodes := append([]api.Peer{{Member: steering.Member{Name: e.s.Name}}}, e.s.Peers...)
 	at := slices.IndexFunc(nodes, func(p api.Peer) bool { return quicid.Node(secret, p.Name) == target.Node })
 	if !ours || at < 0 {
-		e.out.Verdict = "the ID names no known node: a handshake packet goes to the owner of its row, and any later packet gets a stateless reset"
+		e.out.Verdict = "the ID names no known node: a handshake packet goes to the owner of its row, " +
+			"and any later packet gets a stateless reset"
 		return nil
 	}
 	e.out.QUIC = &admin.QUICTarget{Node: nodes[at].Name, Socket: int(target.Socket)}
@@ -41,7 +43,8 @@ func (e *explanation) quicID(q admin.ExplainRequest) error {
 	case p.State.Serves():
 		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s; the same command there shows its worker", p.Name)
 	default:
-		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s, which does not answer gossip; if its fast path is silent as well, the client gets a stateless reset", p.Name)
+		e.out.Verdict = fmt.Sprintf("the connection belongs to node %s, which does not answer gossip; "+
+			"if its fast path is silent as well, the client gets a stateless reset", p.Name)
 	}
 	return nil
 }
@@ -52,7 +55,8 @@ func (e *explanation) quicWorkers(socket uint16, only string) {
 	for _, w := range e.s.Workers {
 		for _, listener := range slices.Sorted(maps.Keys(w.QUICSockets)) {
 			if thread := slices.Index(w.QUICSockets[listener], socket); thread >= 0 && (only == "" || only == listener) {
-				e.out.QUIC.Workers = append(e.out.QUIC.Workers, admin.QUICWorker{Listener: listener, Name: w.Name, PID: w.PID, Thread: thread, State: w.State})
+				e.out.QUIC.Workers = append(e.out.QUIC.Workers,
+					admin.QUICWorker{Listener: listener, Name: w.Name, PID: w.PID, Thread: thread, State: w.State})
 				e.out.Verdict = "the connection belongs to this node"
 			}
 		}

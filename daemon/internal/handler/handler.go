@@ -136,9 +136,15 @@ func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateR
 	found, err := c.parts.Certificates.Renew(o.Name)
 	switch {
 	case err != nil:
-		return &admin.Error{Status: http.StatusInsufficientStorage, Code: admin.CodeState, Detail: err.Error(), Hint: "free disk space, or give lbd write permission"}
+		return &admin.Error{
+			Status: http.StatusInsufficientStorage, Code: admin.CodeState, Detail: err.Error(),
+			Hint: "free disk space, or give lbd write permission",
+		}
 	case !found:
-		return &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate from a CA has the name " + o.Name, Hint: "`lbctl cert list` lists the certificates"}
+		return &admin.Error{
+			Status: http.StatusNotFound, Code: admin.CodeNotFound, Detail: "no certificate from a CA has the name " +
+				o.Name, Hint: "`lbctl cert list` lists the certificates",
+		}
 	}
 	return nil
 }

@@ -88,7 +88,10 @@ func TestStatusReportsExposuresAndFaults(t *testing.T) {
 	if d := cmp.Diff(want, got.Listeners); d != "" {
 		t.Errorf("listeners (-want +got):\n%s", d)
 	}
-	problems := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Kind: "down", Text: "is down: status 503", Do: "fix the backend, or run lbctl backend drain app/127.0.0.1:9001"}}
+	problems := []api.Problem{{
+		Subject: "backend app/127.0.0.1:9001", Kind: "down", Text: "is down: status 503",
+		Do: "fix the backend, or run lbctl backend drain app/127.0.0.1:9001",
+	}}
 	if d := cmp.Diff(problems, got.Problems); d != "" {
 		t.Errorf("problems (-want +got):\n%s", d)
 	}
@@ -120,9 +123,11 @@ func TestABackendWithoutAHealthCheckIsUp(t *testing.T) {
 
 // A backend that this node alone finds down is a problem of the way there.
 func TestStatusNamesABackendThatOnlyThisNodeFindsDown(t *testing.T) {
-	got := statusOf(snapshot(t), stats.Stats{}, []api.HealthReport{{ID: first, Disputed: true, Last: []api.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
-	want := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Kind: "disputed", Text: "is down, but only for this node: connect: no response within 1s",
-		Do: "check the network between this node and the backend; the other nodes reach it"}}
+	got := statusOf(snapshot(t), stats.Stats{},
+		[]api.HealthReport{{ID: first, Disputed: true, Last: []api.CheckResult{{Detail: "connect: no response within 1s"}}}}, nil)
+	want := []api.Problem{{Subject: "backend app/127.0.0.1:9001", Kind: "disputed",
+		Text: "is down, but only for this node: connect: no response within 1s",
+		Do:   "check the network between this node and the backend; the other nodes reach it"}}
 	if d := cmp.Diff(want, got.Problems); d != "" {
 		t.Errorf("problems (-want +got):\n%s", d)
 	}
@@ -169,9 +174,12 @@ func TestTheNodesOfACluster(t *testing.T) {
 	// Earlier epochs are forgotten by each in its time: that is not out of sync.
 	s.Peers[1].View = view + 1
 	epoch := s.Epochs[0].Digest()
-	s.ConfigStatuses = map[string]node.ConfigStatus{"edge-1": {Epoch: epoch}, "edge-2": {Epoch: epoch}, "edge-3": {Epoch: epoch + 1}, "edge-4": {Epoch: epoch}}
+	s.ConfigStatuses = map[string]node.ConfigStatus{
+		"edge-1": {Epoch: epoch}, "edge-2": {Epoch: epoch}, "edge-3": {Epoch: epoch + 1}, "edge-4": {Epoch: epoch},
+	}
 	if all := nodesOf(s, stats.Stats{}); !all[1].InSync || all[2].InSync || all[3].InSync {
-		t.Errorf("with another past edge-2 is in sync: %v; with another present edge-3: %v; when it is dead edge-4: %v", all[1].InSync, all[2].InSync, all[3].InSync)
+		t.Errorf("with another past edge-2 is in sync: %v; with another present edge-3: %v; when it is dead edge-4: %v",
+			all[1].InSync, all[2].InSync, all[3].InSync)
 	}
 	s.ConfigStatuses["edge-2"] = node.ConfigStatus{Epoch: epoch, Objects: "another file"}
 	if all := nodesOf(s, stats.Stats{}); all[1].InSync || all[1].Differs != "objects" || all[2].Differs != "epoch" {
@@ -213,20 +221,28 @@ func TestExplainFollowsARequest(t *testing.T) {
 		verdict string
 		whys    []string
 	}{
-		{"the first route, by all it asks for", admin.ExplainRequest{URL: "http://a.shop.example/api/x", Header: map[string]string{"X-Canary": "1"}},
-			"route 1 (line 7): pool app, least_request over 1 backend", []string{"first match", "not checked, because an earlier route matches", "not checked, because an earlier route matches", "not checked, because an earlier route matches"}},
+		{"the first route, by all it asks for",
+			admin.ExplainRequest{URL: "http://a.shop.example/api/x", Header: map[string]string{"X-Canary": "1"}},
+			"route 1 (line 7): pool app, least_request over 1 backend",
+			[]string{"first match", "not checked, because an earlier route matches",
+				"not checked, because an earlier route matches", "not checked, because an earlier route matches"}},
 		{"a header that lbd removes", admin.ExplainRequest{URL: "http://split.example/", Header: map[string]string{"api_key": "1"}},
 			"route 3 (line 12): split app:90 spare:10, one of 2 backends; the header api_key is removed because its name has an underscore",
 			[]string{"the host is split.example", "the listener is web", "first match", "not checked, because an earlier route matches"}},
 		{"a header that lacks", admin.ExplainRequest{URL: "http://a.shop.example/api/x"},
-			"answered with 404 (no_route): no route matches", []string{"the header x-canary does not match", "the listener is web", "the host is a.shop.example", "the path is /api/x"}},
+			"answered with 404 (no_route): no route matches",
+			[]string{"the header x-canary does not match", "the listener is web", "the host is a.shop.example", "the path is /api/x"}},
 		{"a method", admin.ExplainRequest{URL: "http://a.shop.example/api/x", Method: "POST"},
-			"answered with 404 (no_route): no route matches", []string{"the method is POST", "the listener is web", "the host is a.shop.example", "the path is /api/x"}},
-		{"another listener", admin.ExplainRequest{URL: "http://127.0.0.1:8080/"}, "route 2 (line 10) responds without a backend: respond 200",
-			[]string{"the host is 127.0.0.1:8080", "first match", "not checked, because an earlier route matches", "not checked, because an earlier route matches"}},
+			"answered with 404 (no_route): no route matches",
+			[]string{"the method is POST", "the listener is web", "the host is a.shop.example", "the path is /api/x"}},
+		{"another listener", admin.ExplainRequest{URL: "http://127.0.0.1:8080/"},
+			"route 2 (line 10) responds without a backend: respond 200",
+			[]string{"the host is 127.0.0.1:8080", "first match", "not checked, because an earlier route matches",
+				"not checked, because an earlier route matches"}},
 		{"a split", admin.ExplainRequest{URL: "http://split.example/"}, "route 3 (line 12): split app:90 spare:10, one of 2 backends",
 			[]string{"the host is split.example", "the listener is web", "first match", "not checked, because an earlier route matches"}},
-		{"nobody", admin.ExplainRequest{URL: "https://shop.example/"}, "no listener accepts https on port 443; the listeners are web (http 192.0.2.10:80), own (http [::]:8080)", nil},
+		{"nobody", admin.ExplainRequest{URL: "https://shop.example/"},
+			"no listener accepts https on port 443; the listeners are web (http 192.0.2.10:80), own (http [::]:8080)", nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			e := explained(t, s, c.q)
@@ -283,13 +299,16 @@ pools: { app: { backends: ["127.0.0.1:9001"] } }
 		{admin.ExplainRequest{URL: "http://a.example/"}, "route 1 (line 6) responds without a backend"},
 		{admin.ExplainRequest{URL: "https://A.example.:443/"}, "route 3 (line 8): pool app"},
 		{admin.ExplainRequest{URL: "https://a.example//auth/x"}, "route 2 (line 7) responds without a backend"},
-		{admin.ExplainRequest{URL: "https://a.example/auth%2Fx"}, "answered with 400 (bad_request): backends read this path in different ways"},
+		{admin.ExplainRequest{URL: "https://a.example/auth%2Fx"},
+			"answered with 400 (bad_request): backends read this path in different ways"},
 		{admin.ExplainRequest{URL: "https://192.0.2.10/", Header: map[string]string{"Host": "a.example"}}, "route 3 (line 8): pool app"},
-		{admin.ExplainRequest{URL: "https://192.0.2.10/", Header: map[string]string{"Host": "a.example:x"}}, "answered with 400 (bad_request): Host is not"},
+		{admin.ExplainRequest{URL: "https://192.0.2.10/", Header: map[string]string{"Host": "a.example:x"}},
+			"answered with 400 (bad_request): Host is not"},
 		{admin.ExplainRequest{URL: "http://a.example/", Method: "TRACE"}, "answered with 405 (method_rejected)"},
 		{admin.ExplainRequest{URL: "http://a.example/", Header: proto}, "route 3 (line 8): pool app"},
 		{admin.ExplainRequest{URL: "http://a.example/", Header: proto, From: "10.9.1.1:1"}, "route 3 (line 8): pool app"},
-		{admin.ExplainRequest{URL: "http://a.example/", Header: proto, From: "198.51.100.7:1"}, "route 1 (line 6) responds without a backend"},
+		{admin.ExplainRequest{URL: "http://a.example/", Header: proto, From: "198.51.100.7:1"},
+			"route 1 (line 6) responds without a backend"},
 	} {
 		if got := explained(t, s, c.q).Verdict; !strings.HasPrefix(got, c.verdict) {
 			t.Errorf("%+v: got %q, want %q", c.q, got, c.verdict)
@@ -316,14 +335,19 @@ pools: { imap: { backends: ["127.0.0.1:9001", "127.0.0.1:9002"] }, empty: { back
 		verdict string
 	}{
 		{admin.ExplainRequest{URL: "tls://a.imap.example:993"}, "listener mail forwards the connection: pool imap, ewma over 2 backends"},
-		{admin.ExplainRequest{URL: "tls://vpn.example"}, "listener web forwards the connection without decryption: pool imap, ewma over 2 backends"},
-		{admin.ExplainRequest{URL: "https://vpn.example/x"}, "listener web forwards the connection without decryption: pool imap, ewma over 2 backends"},
+		{admin.ExplainRequest{URL: "tls://vpn.example"},
+			"listener web forwards the connection without decryption: pool imap, ewma over 2 backends"},
+		{admin.ExplainRequest{URL: "https://vpn.example/x"},
+			"listener web forwards the connection without decryption: pool imap, ewma over 2 backends"},
 		{admin.ExplainRequest{URL: "tls://shop.example"}, "route 1 (line 6) responds without a backend: respond 200"},
-		{admin.ExplainRequest{URL: "tls://other.example:993"}, `closed (no_route): listener mail has no pool for the server name "other.example"`},
-		{admin.ExplainRequest{URL: "tls://empty.example:5432"}, "listener db forwards the connection: pool empty, closed (no_healthy_backend)"},
+		{admin.ExplainRequest{URL: "tls://other.example:993"},
+			`closed (no_route): listener mail has no pool for the server name "other.example"`},
+		{admin.ExplainRequest{URL: "tls://empty.example:5432"},
+			"listener db forwards the connection: pool empty, closed (no_healthy_backend)"},
 		{admin.ExplainRequest{Tuple: "198.51.100.7:40000 > 192.0.2.10:5432"},
 			"listener db forwards the connection: pool imap, ewma over 2 backends; use tls://NAME:5432 to see the pool of a server name"},
-		{admin.ExplainRequest{Tuple: "198.51.100.7:40000 > 192.0.2.10:25"}, "listener smtp forwards the connection: pool imap, ewma over 2 backends"},
+		{admin.ExplainRequest{Tuple: "198.51.100.7:40000 > 192.0.2.10:25"},
+			"listener smtp forwards the connection: pool imap, ewma over 2 backends"},
 	} {
 		if got := explained(t, s, c.q).Verdict; got != c.verdict {
 			t.Errorf("%+v: got %q, want %q", c.q, got, c.verdict)
@@ -342,7 +366,10 @@ func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
 		}
 		return out
 	}
-	want := map[string]string{"app/127.0.0.1:9001": "down: connect: refused", "app/127.0.0.1:9002": "up", "app/127.0.0.1:9003": "backup, not needed while other backends are up"}
+	want := map[string]string{
+		"app/127.0.0.1:9001": "down: connect: refused", "app/127.0.0.1:9002": "up",
+		"app/127.0.0.1:9003": "backup, not needed while other backends are up",
+	}
 	if d := cmp.Diff(want, whys()); d != "" {
 		t.Errorf("backends (-want +got):\n%s", d)
 	}
@@ -353,7 +380,9 @@ func TestExplainGivesAReasonForEachSkippedBackend(t *testing.T) {
 	}
 	zero := 0
 	s.Overrides.Backends = map[lb.BackendID]state.Admin{first: {Disable: true}, second: {Weight: &zero}}
-	want = map[string]string{"app/127.0.0.1:9001": "disabled by an operator", "app/127.0.0.1:9002": "the weight is 0", "app/127.0.0.1:9003": "unknown"}
+	want = map[string]string{
+		"app/127.0.0.1:9001": "disabled by an operator", "app/127.0.0.1:9002": "the weight is 0", "app/127.0.0.1:9003": "unknown",
+	}
 	if d := cmp.Diff(want, whys()); d != "" {
 		t.Errorf("backends (-want +got):\n%s", d)
 	}
@@ -378,9 +407,12 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 		whys          []string
 	}{
 		{"by one worker", 1, 0, 2, []string{"up, ejected by 1 of 2 workers until 2026-01-02T03:04:05Z (outlier)", "up"}},
-		{"each by another worker", 1, 1, 2, []string{"up, ejected by 1 of 2 workers until 2026-01-02T03:04:05Z (outlier)", "up, ejected by 1 of 2 workers until 2026-01-02T03:04:05Z (outlier)"}},
+		{"each by another worker", 1, 1, 2, []string{"up, ejected by 1 of 2 workers until 2026-01-02T03:04:05Z (outlier)",
+			"up, ejected by 1 of 2 workers until 2026-01-02T03:04:05Z (outlier)"}},
 		{"by all", 2, 0, 1, []string{"no: ejected until 2026-01-02T03:04:05Z (outlier)", "up"}},
-		{"all by all", 2, 2, 2, []string{"up, ejected until 2026-01-02T03:04:05Z (outlier), but used because no other backend is left", "up, ejected until 2026-01-02T03:04:05Z (outlier), but used because no other backend is left"}},
+		{"all by all", 2, 2, 2,
+			[]string{"up, ejected until 2026-01-02T03:04:05Z (outlier), but used because no other backend is left",
+				"up, ejected until 2026-01-02T03:04:05Z (outlier), but used because no other backend is left"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := snapshot(t)
@@ -459,7 +491,8 @@ func TestExplainFollowsAFlow(t *testing.T) {
 func TestExplainRefusesWhatItCannotRead(t *testing.T) {
 	s := snapshot(t)
 	for _, q := range []admin.ExplainRequest{
-		{Tuple: "here there"}, {Tuple: "192.0.2.1:1"}, {URL: "ftp://x/"}, {URL: "http:///x"}, {URL: "http://x/", Listener: "none"}, {URL: "http://x/", From: "me"},
+		{Tuple: "here there"}, {Tuple: "192.0.2.1:1"}, {URL: "ftp://x/"}, {URL: "http:///x"},
+		{URL: "http://x/", Listener: "none"}, {URL: "http://x/", From: "me"},
 	} {
 		_, err := explainQuestion(s, quiet{}, q)
 		if e := (*admin.Error)(nil); !errors.As(err, &e) || e.Status != http.StatusBadRequest && e.Status != http.StatusNotFound {
@@ -470,7 +503,8 @@ func TestExplainRefusesWhatItCannotRead(t *testing.T) {
 
 func TestParseTupleReadsWhatPeopleWrite(t *testing.T) {
 	want := "tcp 198.51.100.7:40000 > 192.0.2.10:80"
-	for _, text := range []string{want, "198.51.100.7:40000 192.0.2.10:80", "tcp 198.51.100.7:40000 -> 192.0.2.10:80", "198.51.100.7:40000,192.0.2.10:80", "198.51.100.7:40000>192.0.2.10:80"} {
+	for _, text := range []string{want, "198.51.100.7:40000 192.0.2.10:80", "tcp 198.51.100.7:40000 -> 192.0.2.10:80",
+		"198.51.100.7:40000,192.0.2.10:80", "198.51.100.7:40000>192.0.2.10:80"} {
 		if got, err := parseTuple(text); err != nil || got.String() != want {
 			t.Errorf("%q is %v (%v)", text, got, err)
 		}
@@ -512,7 +546,8 @@ func TestConnectionIDsAreExplained(t *testing.T) {
 	secret := []byte("secret")
 	s := &node.Snapshot{
 		Name: "a", State: state.State{QUICSecret: secret},
-		Peers:   []api.Peer{{Member: steering.Member{Name: "b"}, State: api.PeerAlive}, {Member: steering.Member{Name: "c"}, State: api.PeerDead}},
+		Peers: []api.Peer{{Member: steering.Member{Name: "b"}, State: api.PeerAlive},
+			{Member: steering.Member{Name: "c"}, State: api.PeerDead}},
 		Workers: []api.Worker{{Name: "1.0", PID: 7, QUICSockets: map[string][]uint16{"web": {4, 5}, "api": {5, 6}}}},
 	}
 	id := func(name string, socket uint16) string {

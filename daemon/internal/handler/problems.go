@@ -90,7 +90,8 @@ func problemSamples(problems []api.Problem) []stats.Sample {
 			all = append(all, stats.Sample{Name: "lbd_pool_overloaded", Labels: []string{"pool", pool}, Gauge: true, Value: 1})
 		}
 		if !seen[p.Subject] && len(seen) < maxProblemSamples {
-			all, seen[p.Subject] = append(all, stats.Sample{Name: "lbd_problem", Labels: []string{"subject", p.Subject}, Gauge: true, Value: 1}), true
+			all, seen[p.Subject] = append(all,
+				stats.Sample{Name: "lbd_problem", Labels: []string{"subject", p.Subject}, Gauge: true, Value: 1}), true
 		}
 	}
 	return all

@@ -125,8 +125,9 @@ func routesOf(c *config.Config, canaries map[string]float64, counted stats.Break
 	all := make([]admin.Route, 0, len(c.Routes))
 	for i, r := range c.Routes {
 		label := config.MatchLabel(r)
-		all = append(all, admin.Route{Index: i + 1, Label: label, Name: r.Name, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
-			Filters: filterNames(r.Filters), Target: targetText(r, canaries), Classes: classes[label]})
+		all = append(all,
+			admin.Route{Index: i + 1, Label: label, Name: r.Name, Line: r.Line, File: r.File, Match: config.MatchText(r.Match),
+				Filters: filterNames(r.Filters), Target: targetText(r, canaries), Classes: classes[label]})
 	}
 	return all
 }
@@ -169,7 +170,9 @@ func targetText(r *config.Route, canaries map[string]float64) string {
 func servicesOf(c *config.Config, pools []admin.Pool, packets []stats.Sample) []admin.Service {
 	all := make([]admin.Service, 0, len(c.Services))
 	for _, v := range c.Services {
-		one := admin.Service{Name: v.Name, Bind: v.Bind.String(), Protocol: v.Protocol, Forward: v.Forward, Affinity: v.Affinity, Pool: v.Pool}
+		one := admin.Service{
+			Name: v.Name, Bind: v.Bind.String(), Protocol: v.Protocol, Forward: v.Forward, Affinity: v.Affinity, Pool: v.Pool,
+		}
 		for _, p := range pools {
 			if p.Name == v.Pool {
 				one.Backends, one.Usable = p.Backends, p.Usable
@@ -243,7 +246,9 @@ func sourcesOf(s *node.Snapshot) []admin.Source {
 // nodesOf lists the nodes of the cluster. A standalone node lists itself.
 func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 	here := stats.Connections
-	self := admin.Node{Name: s.Name, Self: true, State: stateOf(s), Ready: s.Ready, Listed: true, Weight: s.Weight, InSync: true, Connections: &here}
+	self := admin.Node{
+		Name: s.Name, Self: true, State: stateOf(s), Ready: s.Ready, Listed: true, Weight: s.Weight, InSync: true, Connections: &here,
+	}
 	self.State = admin.Status{State: self.State, Withdrawn: s.Readiness.Withdrawn}.Condition()
 	if s.Config.Node.Address.IsValid() {
 		self.Address = s.Config.Node.Address.String()
@@ -335,8 +340,10 @@ func lookupProblems(all []l4.Unanswered) []api.Problem {
 			protocol = "neighbour discovery"
 		}
 		out = append(out, api.Problem{Subject: "VIP " + u.VIP.String(),
-			Text: fmt.Sprintf("is in %s, the network of %s, but no host answers %s for it, so only hosts with a route to this node can reach it", u.Network, u.Interface, protocol),
-			Do:   fmt.Sprintf("add this line to the configuration of each node and reload it: announce: { l2: { interfaces: [%s] } }", u.Interface)})
+			Text: fmt.Sprintf("is in %s, the network of %s, but no host answers %s for it, "+
+				"so only hosts with a route to this node can reach it", u.Network, u.Interface, protocol),
+			Do: fmt.Sprintf("add this line to the configuration of each node and reload it: announce: { l2: { interfaces: [%s] } }",
+				u.Interface)})
 	}
 	return out
 }

@@ -41,7 +41,8 @@ func (c adminHandler) releaseVote(ctx context.Context) error {
 	}
 	if err := c.parts.Voters.Release(ctx); err != nil {
 		return &admin.Error{Status: http.StatusServiceUnavailable, Code: admin.CodeBusy,
-			Detail: fmt.Sprintf("the node drains, but the store may still need it: %v", err), Hint: "repeat the command; `lbctl status` lists the voters"}
+			Detail: fmt.Sprintf("the node drains, but the store may still need it: %v", err),
+			Hint:   "repeat the command; `lbctl status` lists the voters"}
 	}
 	return nil
 }

@@ -36,7 +36,8 @@ func TestTheProblemsOfTheStoreNameTheirFix(t *testing.T) {
 func TestAWitnessIsNeitherUnreadyNorOutOfSync(t *testing.T) {
 	s := &node.Snapshot{Name: "w", Serving: true, ConfigStatuses: map[string]node.ConfigStatus{"w": {Witness: true}, "a": {Objects: "1"}}}
 	asPeer := peerState(api.Peer{Member: steering.Member{Name: "w"}, State: api.PeerAlive}, s)
-	if own, part := stateOf(s), differs(s.ConfigStatuses["w"], s.ConfigStatuses["a"], true); own != "witness" || asPeer != own || part != "" {
+	if own, part := stateOf(s), differs(s.ConfigStatuses["w"], s.ConfigStatuses["a"], true); own != "witness" ||
+		asPeer != own || part != "" {
 		t.Errorf("it is %q, and %q for its peers, and differs in %q", own, asPeer, part)
 	}
 }

@@ -260,7 +260,10 @@ type totals struct {
 }
 
 func totalsOf(r Reading) totals {
-	t := totals{time: r.time, classes: map[string]float64{}, requests: map[string]float64{}, errors: map[string]float64{}, packets: map[string]float64{}}
+	t := totals{
+		time: r.time, classes: map[string]float64{}, requests: map[string]float64{}, errors: map[string]float64{},
+		packets: map[string]float64{},
+	}
 	for _, x := range r.packets {
 		t.packets[x.Label("verdict")] += x.Value
 	}
@@ -299,8 +302,9 @@ func (t totals) responses() float64 { return t.latency[len(t.latency)-1] }
 // since returns the point for the time between earlier totals and t.
 func (t totals) since(then totals) admin.Point {
 	seconds := max(t.time.Sub(then.time), time.Millisecond).Seconds()
-	p := admin.Point{Time: t.time.UnixMilli(), Requests: rates(t.requests, then.requests, seconds), Classes: rates(t.classes, then.classes, seconds),
-		Errors: rates(t.errors, then.errors, seconds), Packets: rates(t.packets, then.packets, seconds)}
+	p := admin.Point{Time: t.time.UnixMilli(), Requests: rates(t.requests, then.requests, seconds),
+		Classes: rates(t.classes, then.classes, seconds),
+		Errors:  rates(t.errors, then.errors, seconds), Packets: rates(t.packets, then.packets, seconds)}
 	if t.responses() > then.responses() {
 		p.Latency = []float32{t.percentile(then, 0.5), t.percentile(then, 0.9), t.percentile(then, 0.99)}
 	}

@@ -59,7 +59,9 @@ func record(t *testing.T, file string, rate float64, d time.Duration) (*Timeline
 	packets := func() []stats.Sample {
 		return []stats.Sample{{Labels: []string{"reason", "own", "verdict", "pass"}, Value: 10 * rate * time.Since(w.began).Seconds()}}
 	}
-	r := NewTimeline(TimelineOptions{Workers: w, Packets: packets, File: file, HistoryFile: file + ".history", Now: time.Now, Log: slog.New(slog.DiscardHandler)})
+	r := NewTimeline(TimelineOptions{
+		Workers: w, Packets: packets, File: file, HistoryFile: file + ".history", Now: time.Now, Log: slog.New(slog.DiscardHandler),
+	})
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(ctx, "", nil) })

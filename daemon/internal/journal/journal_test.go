@@ -40,7 +40,8 @@ func TestEachLineInTheJournalHasItsPriority(t *testing.T) {
 	stderr, journal := stream(t)
 	log := New(stderr, slog.LevelDebug).With("worker", "1.0").WithGroup("g")
 	write := map[string]func(){
-		"<3>": func() { log.Error("x") }, "<4>": func() { log.Warn("x") }, "<6>": func() { log.Info("x") }, "<7>": func() { log.Debug("x") },
+		"<3>": func() { log.Error("x") }, "<4>": func() { log.Warn("x") }, "<6>": func() { log.Info("x") },
+		"<7>": func() { log.Debug("x") },
 	}
 	for _, do := range write {
 		do()

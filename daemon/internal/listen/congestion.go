@@ -24,7 +24,8 @@ func CongestionControl(name string) (string, error) {
 	case err == unix.EPERM:
 		return "", fmt.Errorf("congestion_control %q needs CAP_NET_ADMIN; or add it to net.ipv4.tcp_allowed_congestion_control", name)
 	default:
-		return "", fmt.Errorf("the kernel has no congestion_control %q: load its module, or select one of net.ipv4.tcp_available_congestion_control", name)
+		return "", fmt.Errorf("the kernel has no congestion_control %q: load its module, "+
+			"or select one of net.ipv4.tcp_available_congestion_control", name)
 	}
 }
 

@@ -294,7 +294,9 @@ func ExplainBind(at Endpoint, err error) error {
 		}
 		return fmt.Errorf("bind %s: in use by another process (as root, find it with: ss -l%snp 'sport = %d')", name, flag, at.Bind.Port())
 	case errors.Is(err, unix.EACCES):
-		return fmt.Errorf("bind %s: %w: ports below %d require privileges: run lbd as root, run setcap cap_net_bind_service=+ep %s, or choose another port; a container needs --sysctl net.ipv4.ip_unprivileged_port_start=0",
+		return fmt.Errorf("bind %s: %w: ports below %d require privileges: run lbd as root, "+
+			"run setcap cap_net_bind_service=+ep %s, or choose another port; "+
+			"a container needs --sysctl net.ipv4.ip_unprivileged_port_start=0",
 			name, err, unprivilegedPort(), executable())
 	}
 	return fmt.Errorf("bind %s: %w", name, err)

@@ -167,7 +167,8 @@ func TestARepairedGroupKeepsItsPortAndTheOrderOfItsSlots(t *testing.T) {
 	for _, slots := range [][]int{{1}, {0}, {3}, {0, 1, 2, 3}} {
 		for _, slot := range slots {
 			fd := g.FDs[slot]
-			if err := errors.Join(unix.Shutdown(fd, unix.SHUT_RD), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 0)); err != nil {
+			if err := errors.Join(unix.Shutdown(fd, unix.SHUT_RD),
+				unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 0)); err != nil {
 				t.Fatal(err)
 			}
 		}

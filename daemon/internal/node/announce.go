@@ -82,7 +82,9 @@ func replyNotes(c *config.Config, f Fastpath) (notes []string) {
 	}
 	for _, name := range c.Announce.L2.Interfaces {
 		if mode := f.Interfaces[name]; mode == "" || mode == "off" {
-			notes = append(notes, fmt.Sprintf("announce.l2: %s has no XDP program, so a crash or restart of lbd interrupts the replies to ARP and neighbour discovery", name))
+			notes = append(notes,
+				fmt.Sprintf("announce.l2: %s has no XDP program, "+
+					"so a crash or restart of lbd interrupts the replies to ARP and neighbour discovery", name))
 		}
 	}
 	return notes
@@ -90,7 +92,9 @@ func replyNotes(c *config.Config, f Fastpath) (notes []string) {
 
 func announceSamples(a Announcer) []stats.Sample {
 	r := a.Report()
-	states := map[steering.ClaimState]int{steering.ClaimProbing: 0, steering.ClaimReplying: 0, steering.ClaimYielding: 0, steering.ClaimConflict: 0}
+	states := map[steering.ClaimState]int{
+		steering.ClaimProbing: 0, steering.ClaimReplying: 0, steering.ClaimYielding: 0, steering.ClaimConflict: 0,
+	}
 	for _, c := range r.Claims {
 		states[c.State]++
 	}

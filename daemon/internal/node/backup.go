@@ -44,8 +44,9 @@ func (lc *Lifecycle) BackupObjects() api.Draft {
 // defines objects.
 func (lc *Lifecycle) RestoreObjects(ctx context.Context, d api.Draft, a api.ChangeOptions) (api.ChangeResult, error) {
 	d.Name = "the backup"
-	return lc.change(ctx, edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
-		next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
+	return lc.change(ctx,
+		edit{action: "restore", command: commandWith("restore "+string(d.Text), d.Files), ChangeOptions: a, adopts: true, replaces: true,
+			next: func(now running) (source, error) { return now.source.withDraft(d), nil }})
 }
 
 // BackupOverrides returns the overrides of this node.

@@ -65,10 +65,12 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	s := n.Snapshot()
 	if why := s.banned.exemptions().conflict(r.Network); why != "" {
-		return nil, fail(Conflict, "ban other or smaller networks; `lbctl top clients` shows the addresses of clients behind a proxy", "%s cannot be banned: %s", r.Network, why)
+		return nil, fail(Conflict, "ban other or smaller networks; `lbctl top clients` shows the addresses of clients behind a proxy",
+			"%s cannot be banned: %s", r.Network, why)
 	}
 	if bits := r.Network.Bits(); bits < widestBan4 || r.Network.Addr().Is6() && bits < widestBan6 {
-		return nil, fail(Conflict, "ban smaller networks, or add it to protect.block", "%s cannot be banned: a ban covers at most a /%d of IPv4, or a /%d of IPv6",
+		return nil, fail(Conflict, "ban smaller networks, or add it to protect.block",
+			"%s cannot be banned: a ban covers at most a /%d of IPv4, or a /%d of IPv6",
 			r.Network, widestBan4, widestBan6)
 	}
 	change, err := n.bans.Add(r.Network, r.Until, reason, by)
@@ -110,7 +112,8 @@ func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	peers := []api.Peer{{Self: true, State: api.PeerAlive}}
 	peers[0].Name = n.booted.Node.Name
 	if n.opts.Calls != nil {
-		peers = append(peers, slices.DeleteFunc(n.opts.Cluster.Roster(), func(p api.Peer) bool { return p.Self || p.State == api.PeerLeft })...)
+		peers = append(peers,
+			slices.DeleteFunc(n.opts.Cluster.Roster(), func(p api.Peer) bool { return p.Self || p.State == api.PeerLeft })...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*overrideTimeout)
 	defer cancel()
@@ -195,7 +198,10 @@ func (n *Node) runRules(ctx context.Context) {
 }
 
 func automaticBanEvent(b api.Ban) lb.Event {
-	e := lb.Event{Kind: "ban.added", Subject: b.Network.String(), Detail: fmt.Sprintf("until %s by rule %s: %s", formatTime(b.Until), b.Rule, b.Reason)}
+	e := lb.Event{
+		Kind: "ban.added", Subject: b.Network.String(),
+		Detail: fmt.Sprintf("until %s by rule %s: %s", formatTime(b.Until), b.Rule, b.Reason),
+	}
 	if b.Inactive != "" {
 		e.Kind = "ban.dry-run"
 	}

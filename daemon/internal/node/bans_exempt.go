@@ -87,7 +87,10 @@ func (n *Node) followBans() {
 	if v.config != r.config || v.files != r.filesDigest || !slices.Equal(v.nodes, nodes) {
 		c, files := r.config, r.contents
 		n.bans.SetRules(&c.Protect)
-		*v = banView{config: c, files: r.filesDigest, nodes: nodes, exemptions: sync.OnceValue(func() *exemptions { return newExemptions(c, files, nodes) })}
+		*v = banView{
+			config: c, files: r.filesDigest, nodes: nodes,
+			exemptions: sync.OnceValue(func() *exemptions { return newExemptions(c, files, nodes) }),
+		}
 	}
 	if s := n.bans.State(); s != v.state {
 		v.state = s

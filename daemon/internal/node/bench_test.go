@@ -19,7 +19,9 @@ func BenchmarkReconcile(b *testing.B) {
 	dir := b.TempDir()
 	file := filepath.Join(dir, "lbd.yaml")
 	var text strings.Builder
-	fmt.Fprintf(&text, "node: { name: edge-1, data_dir: %s, run_dir: %s }\nlisteners: { web: { bind: \":8080\" } }\nroutes: [{ pool: p0 }]\npools:\n", dir, dir)
+	fmt.Fprintf(&text,
+		"node: { name: edge-1, data_dir: %s, run_dir: %s }\nlisteners: { web: { bind: \":8080\" } }\nroutes: [{ pool: p0 }]\npools:\n",
+		dir, dir)
 	var ids []lb.BackendID
 	for p := range 100 {
 		fmt.Fprintf(&text, "  p%d:\n    check: { tcp: true }\n    backends:\n", p)

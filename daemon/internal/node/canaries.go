@@ -49,7 +49,8 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 		return nil, lacking != nil
 	})
 	if lacking != nil {
-		return fail(Late, "check `lbctl canary list` there", "the command is in force on this node, but not yet on %s", words.SomeOf(lacking))
+		return fail(Late, "check `lbctl canary list` there", "the command is in force on this node, but not yet on %s",
+			words.SomeOf(lacking))
 	}
 	return nil
 }
@@ -73,7 +74,8 @@ func (n *Node) Canaries() []api.Canary { return n.canaries.State().Status }
 func canarySamples(canaries []api.Canary) []stats.Sample {
 	var all []stats.Sample
 	for _, c := range canaries {
-		all = append(all, gauge("lbd_canary_share", c.Share, "pool", c.Pool), gauge("lbd_canary_failed", boolValue(c.Failed), "pool", c.Pool))
+		all = append(all, gauge("lbd_canary_share", c.Share, "pool", c.Pool),
+			gauge("lbd_canary_failed", boolValue(c.Failed), "pool", c.Pool))
 	}
 	return all
 }

@@ -125,7 +125,8 @@ func (lc *Lifecycle) tickCertificates() bool {
 	hasExpired := func(c api.Certificate) bool {
 		return now.After(c.NotAfter) && !lc.certificatesCheckedAt.After(c.NotAfter)
 	}
-	if len(lc.current().certs) == 0 || now.Sub(lc.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(lc.current().certs, hasExpired) {
+	if len(lc.current().certs) == 0 ||
+		now.Sub(lc.certificatesCheckedAt) < checkCertificatesEvery && !slices.ContainsFunc(lc.current().certs, hasExpired) {
 		return false
 	}
 	lc.certificatesCheckedAt = now
@@ -136,20 +137,24 @@ func (lc *Lifecycle) tickCertificates() bool {
 func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []string) {
 	const most = 5
 	line := func(c api.Certificate, how string) string {
-		return fmt.Sprintf("%s of %s (%s) %s on %s", certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
+		return fmt.Sprintf("%s of %s (%s) %s on %s",
+			certificateName(c), certificateUser(c), c.File, how, c.NotAfter.UTC().Format(time.DateOnly))
 	}
 	for _, c := range r.certs {
 		switch left := c.NotAfter.Sub(now); {
 		case c.Renewal != nil: // ACME certificates may last only days, so a near expiry is normal
 			if (left < 0 || c.NotBefore.Sub(now) > clockSkew) && len(problems) < most {
-				problems = append(problems, api.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " + certificateName(c),
-					Text: line(c, "is not valid now: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
+				problems = append(problems,
+					api.Problem{Subject: "certificate", Do: "check the clock of this node, then run: lbctl cert explain " +
+						certificateName(c),
+						Text: line(c, "is not valid now: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
 			}
 		case left < 0 && len(problems) < most:
 			problems = append(problems, api.Problem{Subject: "certificate", Text: line(c, "expired"), Do: r.howToReplace(c.File)})
 		case c.NotBefore.Sub(now) > clockSkew && len(problems) < most:
-			problems = append(problems, api.Problem{Subject: "certificate", Do: "check the clock of this node, or " + r.howToReplace(c.File),
-				Text: line(c, "is not valid yet: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
+			problems = append(problems,
+				api.Problem{Subject: "certificate", Do: "check the clock of this node, or " + r.howToReplace(c.File),
+					Text: line(c, "is not valid yet: it begins on "+c.NotBefore.UTC().Format(time.DateOnly)+" and ends")})
 		case left >= 0 && left < expiring && len(notes) < most:
 			notes = append(notes, "certificate "+line(c, "expires"))
 		}

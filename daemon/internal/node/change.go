@@ -91,12 +91,16 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 	lc.reload = Reload{Time: lc.now(), OK: lc.state.rejected == nil}
 	if lc.state.rejected != nil {
 		lc.reload = lc.failedReload(lc.state.rejected)
-		lc.log.Error("the file has errors, so lbd uses the last generation that ran", "file", first.file, "generation", first.name(), "error", lc.reload.Text)
+		lc.log.Error("the file has errors, so lbd uses the last generation that ran", "file", first.file,
+			"generation", first.name(), "error", lc.reload.Text)
 	}
 	if lc.state.reverted != nil {
 		lc.host.event(lb.Event{Kind: "config.reverted", Subject: first.name().String(), Detail: action})
 	}
-	lc.host.event(lb.Event{Kind: "config.start", Subject: first.name().String(), Detail: "the " + string(first.owner) + " configures listeners, routes, pools and services"})
+	lc.host.event(lb.Event{
+		Kind: "config.start", Subject: first.name().String(), Detail: "the " + string(first.owner) +
+			" configures listeners, routes, pools and services",
+	})
 	return nil
 }
 
@@ -241,8 +245,9 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 		lc.rejected(e, err)
 		return then, api.ChangeResult{}, err
 	}
-	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun, Changes: append(lc.differences(now, then), fileDifferences(now, then)...),
-		Trial: now.shownTrial()}
+	done := api.ChangeResult{Generation: now.name(), DryRun: e.DryRun,
+		Changes: append(lc.differences(now, then), fileDifferences(now, then)...),
+		Trial:   now.shownTrial()}
 	if e.entire || e.action == diffAction {
 		done.Upgrade = lc.upgradeKeys(then.listed)
 	}
@@ -374,7 +379,10 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 	switch {
 	case unsaved != nil:
 		lc.host.unwritten(unsaved)
-		return built, &Error{Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.name())), Hint: datadir.WriteHint, Err: unsaved}
+		return built, &Error{
+			Kind: Unwritable, Text: fmt.Sprintf("the change cannot be saved: %v. %s", unsaved, unchanged(now.name())),
+			Hint: datadir.WriteHint, Err: unsaved,
+		}
 	case err != nil:
 		return built, unbuilt(err, now, built)
 	}
@@ -393,7 +401,11 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		lc.recordReload(e)
 		lc.host.event(e.event(then))
 		if then.trial != nil && now.trial == nil {
-			lc.host.event(lb.Event{Kind: "config.unconfirmed", Subject: then.name().String(), Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed", then.shownTrial().Back, formatTime(then.trial.Until))})
+			lc.host.event(lb.Event{
+				Kind: "config.unconfirmed", Subject: then.name().String(),
+				Detail: fmt.Sprintf("lbd reverts to %s at %s unless the change is confirmed",
+					then.shownTrial().Back, formatTime(then.trial.Until)),
+			})
 		}
 	})
 	if then.filesDigest != now.filesDigest || then.shared != now.shared {

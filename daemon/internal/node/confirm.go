@@ -31,7 +31,8 @@ func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	case e.action == reloadAction && e.Confirm == 0: // a reload changes settings only, and the objects stay on trial
 		return now.trial, nil
 	case now.trial != nil:
-		return nil, fail(Conflict, fmt.Sprintf("run `lbctl config confirm` to keep the change, or `lbctl config rollback %s` to revert it", now.shownTrial().Back),
+		return nil, fail(Conflict,
+			fmt.Sprintf("run `lbctl config confirm` to keep the change, or `lbctl config rollback %s` to revert it", now.shownTrial().Back),
 			"generation %s is waiting for confirmation until %s, and blocks other changes", now.name(), formatTime(now.trial.Until))
 	case !e.confirmable:
 		return nil, fail(Invalid, "", "--confirm works only with changes of the shared configuration, not with %s", e.action)
@@ -63,7 +64,8 @@ func (lc *Lifecycle) Confirm(ctx context.Context, a api.ChangeOptions) (api.Chan
 		return api.ChangeResult{Generation: now.generation, DryRun: true}, nil
 	}
 	if err := lc.dataDir.Point(now.generation, nil); err != nil {
-		return api.ChangeResult{}, because(err, Unwritable, datadir.WriteHint, "the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
+		return api.ChangeResult{}, because(err, Unwritable, datadir.WriteHint,
+			"the confirmation cannot be saved, so generation %s is still unconfirmed", now.generation)
 	}
 	lc.host.doUnlessStopped(func() {
 		now.trial, lc.reversion.err = nil, nil
@@ -144,12 +146,13 @@ func (lc *Lifecycle) revert(ctx context.Context) error {
 	if t == nil {
 		return nil
 	}
-	_, err := lc.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"}, endsTrial: true, decided: true, next: func(now running) (source, error) {
-		if !trialOver(now.trial, lc.now()) {
-			return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
-		}
-		return lc.before(now, now.trial.Back)
-	}})
+	_, err := lc.changeHere(ctx, edit{action: revertAction(t.Back), ChangeOptions: api.ChangeOptions{By: "lbd"},
+		endsTrial: true, decided: true, next: func(now running) (source, error) {
+			if !trialOver(now.trial, lc.now()) {
+				return source{}, fail(Conflict, "", "the change was confirmed in the meantime")
+			}
+			return lc.before(now, now.trial.Back)
+		}})
 	return err
 }
 

@@ -57,31 +57,32 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 			forbidden[name] = true
 		}
 	}
-	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Refused: refused, Filters: lc.origin.Filters, Read: func(name string) ([]byte, error) {
-		switch f, shared := r.sharedFile(name); {
-		case shared && len(f.Content) > maxFile && !certfile.IsName(name):
-			return nil, fmt.Errorf("the file has more than %d bytes", maxFile)
-		case shared:
-			for cert, key := range certfile.Pairs(name, listingOf(name, f)) {
-				forbidden[cert], forbidden[key] = forbidden[name], forbidden[name]
+	contents, err := r.listed.ReadFiles(config.FileOptions{Known: last.contents, Refused: refused,
+		Filters: lc.origin.Filters, Read: func(name string) ([]byte, error) {
+			switch f, shared := r.sharedFile(name); {
+			case shared && len(f.Content) > maxFile && !certfile.IsName(name):
+				return nil, fmt.Errorf("the file has more than %d bytes", maxFile)
+			case shared:
+				for cert, key := range certfile.Pairs(name, listingOf(name, f)) {
+					forbidden[cert], forbidden[key] = forbidden[name], forbidden[name]
+				}
+				return f.Content, nil
+			case forbidden[name]:
+				return nil, errNotSent
 			}
-			return f.Content, nil
-		case forbidden[name]:
-			return nil, errNotSent
-		}
-		s := stampOf(PathOf(r.file, name))
-		// Stamps cannot be trusted for files in /proc, which report size 0, or for directory listings, which also
-		// depend on subdirectories.
-		if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
-			r.stamps[name] = s
-			if s == last.stamps[name] {
-				return last.contents[name], nil
+			s := stampOf(PathOf(r.file, name))
+			// Stamps cannot be trusted for files in /proc, which report size 0, or for directory listings, which also
+			// depend on subdirectories.
+			if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
+				r.stamps[name] = s
+				if s == last.stamps[name] {
+					return last.contents[name], nil
+				}
 			}
-		}
-		text, err := read(name)
-		fresh[name] = text
-		return text, err
-	}})
+			text, err := read(name)
+			fresh[name] = text
+			return text, err
+		}})
 	for name, text := range fresh {
 		if text == nil || !bytes.Equal(text, contents[name]) { // the workers keep the previous content
 			delete(r.stamps, name)

@@ -41,7 +41,8 @@ func breaks(c config.Change, loads map[lb.BackendID]stats.BackendLoad) string {
 		return ""
 	}
 	if l := loads[*c.Backend]; l.Active > 0 {
-		return fmt.Sprintf("removes a backend with %s in progress; run `lbctl backend drain %s --wait` first to let them finish", words.Plural(l.Active, "request"), c.Backend)
+		return fmt.Sprintf("removes a backend with %s in progress; run `lbctl backend drain %s --wait` first to let them finish",
+			words.Plural(l.Active, "request"), c.Backend)
 	}
 	return ""
 }

@@ -135,7 +135,8 @@ func (d *disagreement) follow(own ConfigStatus, peers map[string]ConfigStatus, n
 	}
 	d.lines, d.lasting = nil, now.Sub(d.since) >= deployTime
 	for _, what := range slices.Sorted(maps.Keys(nodes))[:min(len(nodes), words.MaxNamed)] {
-		d.lines = append(d.lines, fmt.Sprintf("the configuration of %s differs from that of this node in %s", words.SomeOf(nodes[what]), what))
+		d.lines = append(d.lines,
+			fmt.Sprintf("the configuration of %s differs from that of this node in %s", words.SomeOf(nodes[what]), what))
 	}
 }
 
@@ -148,7 +149,8 @@ func (d *disagreement) addTo(s *Snapshot) {
 	for _, line := range d.lines {
 		if d.lasting {
 			s.Problems = append(s.Problems, api.Problem{Subject: "config", Text: line,
-				Do: "deploy the same files to all nodes and reload them, or share the configuration with `lbctl config adopt` and `lbctl config apply`"})
+				Do: "deploy the same files to all nodes and reload them, " +
+					"or share the configuration with `lbctl config adopt` and `lbctl config apply`"})
 		} else {
 			s.Notes = append(s.Notes, line+"; that is a problem unless a deploy is in progress")
 		}

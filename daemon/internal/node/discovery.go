@@ -106,7 +106,9 @@ func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.Sour
 	if p.Names == nil || p.OneAtATime() {
 		return found
 	}
-	rest := slices.DeleteFunc(slices.Clone(found), func(b config.Backend) bool { return b.Name != "" && statusOfName(b.Name, sources).Gone })
+	rest := slices.DeleteFunc(slices.Clone(found), func(b config.Backend) bool {
+		return b.Name != "" && statusOfName(b.Name, sources).Gone
+	})
 	if len(rest) == 0 && len(p.Backends) == len(p.Names) {
 		return found
 	}
@@ -281,11 +283,15 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 			continue
 		}
 		if len(out) == words.MaxNamed {
-			return append(out, api.Problem{Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources"})
+			return append(out,
+				api.Problem{
+					Subject: "discovery", Text: "more sources are failing", Do: "`lbctl pool list` lists the pools and their sources",
+				})
 		}
 		if s.Err == nil {
-			out = append(out, api.Problem{Subject: "discovery " + s.Name, Do: "correct or remove this entry in the source; lbd uses all other entries",
-				Text: fmt.Sprintf("skips %s: %s", words.Plural(s.Skipped, "unusable record"), firstLine(s.Reasons))})
+			out = append(out,
+				api.Problem{Subject: "discovery " + s.Name, Do: "correct or remove this entry in the source; lbd uses all other entries",
+					Text: fmt.Sprintf("skips %s: %s", words.Plural(s.Skipped, "unusable record"), firstLine(s.Reasons))})
 			continue
 		}
 		kept := "it has never responded, so its pools have only the configured backends"
@@ -296,10 +302,14 @@ func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 			}
 		}
 		out = append(out, api.Problem{Subject: "discovery " + s.Name, Kind: "failing",
-			Text: fmt.Sprintf("has been failing since %s: %s; %s", s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
+			Text: fmt.Sprintf("has been failing since %s: %s; %s",
+				s.Failing.UTC().Format(time.RFC3339), firstLine(api.Public(s.Err)), kept), Do: "fix the source; lbd retries automatically"})
 	}
 	if f.err != nil {
-		out = append(out, api.Problem{Subject: "discovery", Text: "the newest result cannot be used: " + firstLine(api.Public(f.err)), Do: "check the log; lbd retries automatically"})
+		out = append(out, api.Problem{
+			Subject: "discovery", Text: "the newest result cannot be used: " +
+				firstLine(api.Public(f.err)), Do: "check the log; lbd retries automatically",
+		})
 	}
 	return out
 }

@@ -47,7 +47,8 @@ func TestFirstPassesOverANameOnlyIfThatDoesNotExist(t *testing.T) {
 		{"first", "", dns.RcodeNameError, []string{backup, a, b}},
 		{"round_robin", "", dns.RcodeServerFailure, []string{backup, a, b}},
 	} {
-		c, err := config.Parse(fmt.Appendf(nil, `pools: { db: { balance: %s, backends: [{ address: %q, backup: true }, %q, { address: "db1:80"%s }, %q] } }`,
+		c, err := config.Parse(fmt.Appendf(nil,
+			`pools: { db: { balance: %s, backends: [{ address: %q, backup: true }, %q, { address: "db1:80"%s }, %q] } }`,
 			test.balance, backup, a, test.entry, b), config.Options{})
 		if err != nil {
 			t.Fatal(err)

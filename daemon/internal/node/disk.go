@@ -30,7 +30,9 @@ func (n *Node) FullDisk() []api.Problem {
 		slices.ContainsFunc(n.Snapshot().Problems, func(p api.Problem) bool { return p.Subject == "data_dir" }) {
 		return nil
 	}
-	return []api.Problem{{Subject: "data_dir", Text: "is on a full disk, so changes cannot be saved", Do: "free space: df " + n.dataDir.Path}}
+	return []api.Problem{{
+		Subject: "data_dir", Text: "is on a full disk, so changes cannot be saved", Do: "free space: df " + n.dataDir.Path,
+	}}
 }
 
 // unwritten records a failed write to data_dir. The status reports it until a later write or test write succeeds.
@@ -77,7 +79,8 @@ const diskHangTimeout = 10 * time.Second
 // stops steering packets and then waits for its last writes. A write that fails promptly is harmless here, because it
 // delays nothing.
 func (n *Node) CheckDisk() error {
-	hangs := fail(NotReady, "check the disk, then repeat the command", "a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskHangTimeout)
+	hangs := fail(NotReady, "check the disk, then repeat the command",
+		"a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskHangTimeout)
 	for end := time.Now().Add(diskHangTimeout); !n.diskTests.TryLock(); time.Sleep(diskHangTimeout / 100) {
 		if time.Now().After(end) {
 			return hangs

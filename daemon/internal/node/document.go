@@ -28,14 +28,18 @@ const (
 
 // ownedByFile returns the error for an attempt to edit objects that the configuration file owns.
 func ownedByFile(file string) error {
-	return fail(OwnedByFile, "", "listeners, routes, pools and services are configured in %s; edit the file and run `lbctl config reload`, or run `lbctl config adopt` to change them with lbctl", file)
+	return fail(OwnedByFile,
+		"", "listeners, routes, pools and services are configured in %s; edit the file and run `lbctl config reload`, "+
+			"or run `lbctl config adopt` to change them with lbctl", file)
 }
 
 // readSettings rereads the configuration file. owner says who will own the objects afterwards.
 func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, error) {
 	text, err := lc.origin.readFor(owner)
 	if err != nil {
-		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.name())), Err: err}
+		return nil, &Error{
+			Kind: Rejected, Text: fmt.Sprintf("%v. %s", strings.TrimRight(err.Error(), "\n"), unchanged(now.name())), Err: err,
+		}
 	}
 	if err := NotBlank(now.file, text); err != nil && !bytes.Equal(text, now.settings) {
 		return nil, &Error{Kind: Rejected, Text: fmt.Sprintf("%v. %s", err, unchanged(now.name()))}
@@ -86,15 +90,17 @@ func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
-	return lc.change(ctx, edit{action: applyAction, command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a, confirmable: true, replaces: true,
-		next: func(now running) (source, error) {
-			if now.owner == datadir.OwnedFile {
-				return source{}, ownedByFile(now.file)
-			}
-			next := now.source.withDraft(d)
-			next.onlySent, next.asWritten = true, whole.config
-			return next, nil
-		}})
+	return lc.change(ctx,
+		edit{action: applyAction, command: commandWith("apply "+string(d.Text), d.Files), ChangeOptions: a,
+			confirmable: true, replaces: true,
+			next: func(now running) (source, error) {
+				if now.owner == datadir.OwnedFile {
+					return source{}, ownedByFile(now.file)
+				}
+				next := now.source.withDraft(d)
+				next.onlySent, next.asWritten = true, whole.config
+				return next, nil
+			}})
 }
 
 // withDraft returns s with the draft's text and files as its shared configuration.
@@ -105,23 +111,27 @@ func (s source) withDraft(d api.Draft) source {
 
 // Diff returns the changes that Apply, or a reload of this text, would make.
 func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, error) {
-	done, err := lc.changeHere(ctx, edit{action: diffAction, endsTrial: true, ChangeOptions: api.ChangeOptions{DryRun: true, Force: true}, next: func(now running) (source, error) {
-		next := now.source
-		if now.owner == datadir.OwnedFile {
-			var err error
-			next.file = d.Name
-			next.settings, err = config.Expand(d.Name, d.Text, os.LookupEnv)
+	done, err := lc.changeHere(ctx, edit{action: diffAction, endsTrial: true,
+		ChangeOptions: api.ChangeOptions{DryRun: true, Force: true}, next: func(now running) (source, error) {
+			next := now.source
+			if now.owner == datadir.OwnedFile {
+				var err error
+				next.file = d.Name
+				next.settings, err = config.Expand(d.Name, d.Text, os.LookupEnv)
+				return next, err
+			}
+			objects, whole, err := lc.splitOwnFile(d)
+			if whole.text != nil {
+				next.settings = whole.text
+			}
+			next = next.withDraft(objects)
+			next.onlySent, next.asWritten = true, whole.config
 			return next, err
-		}
-		objects, whole, err := lc.splitOwnFile(d)
-		if whole.text != nil {
-			next.settings = whole.text
-		}
-		next = next.withDraft(objects)
-		next.onlySent, next.asWritten = true, whole.config
-		return next, err
-	}})
-	return api.ChangeResult{Generation: lc.host.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true, Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Upgrade: done.Upgrade}, err
+		}})
+	return api.ChangeResult{
+		Generation: lc.host.Snapshot().Generation, Changed: len(done.Changes) > 0, DryRun: true,
+		Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Upgrade: done.Upgrade,
+	}, err
 }
 
 // Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If the
@@ -134,7 +144,9 @@ func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.Change
 		if now.owner == datadir.OwnedShared {
 			return now.source, nil
 		}
-		return now.source.withDraft(api.Draft{Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable()}), lc.checkAdoption()
+		return now.source.withDraft(api.Draft{
+			Text: config.Objects(now.settings), Name: now.edited, Files: now.shareable(),
+		}), lc.checkAdoption()
 	}})
 }
 
@@ -207,7 +219,8 @@ func inEffect(now running, b api.BackendEdit) bool {
 	if old == nil {
 		return b.Action == "remove"
 	}
-	return b.Action == "add" && isListed(old) && (b.Weight == nil || *b.Weight == old.Weight) && (b.Backup == nil || *b.Backup == old.Backup)
+	return b.Action == "add" && isListed(old) && (b.Weight == nil || *b.Weight == old.Weight) &&
+		(b.Backup == nil || *b.Backup == old.Backup)
 }
 
 func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
@@ -224,7 +237,8 @@ func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
 	case b.Action != "add" && old.Name != "":
 		return nil, fail(Conflict, "repeat the command with "+b.ID.Pool+"/"+old.Name, "backend %s is configured by its name", b.ID)
 	case b.Action != "add" && old.Found:
-		return nil, fail(Conflict, "change it at its source, or use `lbctl backend drain` or `lbctl backend set --override-weight`", "backend %s is not configured; it was discovered by %s", b.ID, pool.Discover)
+		return nil, fail(Conflict, "change it at its source, or use `lbctl backend drain` or `lbctl backend set --override-weight`",
+			"backend %s is not configured; it was discovered by %s", b.ID, pool.Discover)
 	}
 	then := config.Backend{Address: b.ID.Address, Weight: 1}
 	if old != nil && isListed(old) {
@@ -249,7 +263,8 @@ func editedDocument(now running, b api.BackendEdit) ([]byte, error) {
 		return nil, fail(Invalid, "use add, set or remove", "unknown action %q for a backend", b.Action)
 	}
 	if err != nil {
-		return nil, because(err, Invalid, "edit the text: `lbctl config show > f`, then `lbctl config apply -f f`", "%s backend %s", b.Action, b.ID)
+		return nil, because(err, Invalid, "edit the text: `lbctl config show > f`, then `lbctl config apply -f f`",
+			"%s backend %s", b.Action, b.ID)
 	}
 	return text, nil
 }

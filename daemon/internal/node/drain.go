@@ -60,7 +60,9 @@ func (n *Node) setEmpty(d *drain, empty bool) bool {
 
 // updateDrains starts and ends drains to match the overrides, and reports whether any drain ended. starts maps each
 // drained object to the start time in its override.
-func updateDrains[K comparable, D interface{ state() *drain }](all map[K]D, starts map[K]time.Time, start func(K, time.Time) D) (ended bool) {
+func updateDrains[K comparable, D interface{ state() *drain }](
+	all map[K]D, starts map[K]time.Time, start func(K, time.Time) D,
+) (ended bool) {
 	maps.DeleteFunc(all, func(key K, d D) bool {
 		at, drains := starts[key]
 		over := !drains || !at.Equal(d.state().started)

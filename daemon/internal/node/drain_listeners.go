@@ -70,7 +70,8 @@ func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api
 
 func (n *Node) openListener(ctx context.Context, name string) error {
 	if err := n.opts.Supervisor.OpenListener(context.WithoutCancel(ctx), name); err != nil {
-		return because(err, Conflict, "free the address and try again; until then the listener stays drained", "listener %s cannot be opened", name)
+		return because(err, Conflict, "free the address and try again; until then the listener stays drained",
+			"listener %s cannot be opened", name)
 	}
 	return n.do(func() {
 		n.datapath.force = true

@@ -68,7 +68,8 @@ var errStopping = fail(Restart, "repeat the command", "lbd is stopping")
 // twice, such as restarting a canary.
 func afterEffect(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok && e.Kind == Restart {
-		return fail(Late, "check the result with `lbctl status`", "lbd executed the command, but stopped before it could confirm the effect")
+		return fail(Late, "check the result with `lbctl status`",
+			"lbd executed the command, but stopped before it could confirm the effect")
 	}
 	return err
 }

@@ -97,10 +97,12 @@ func (f *fakeSupervisor) Apply(ctx context.Context, u Update) error {
 	before := f.sockets
 	f.sockets, f.listeners = nil, u.Config.Listeners
 	for i, l := range u.Config.Listeners {
-		if slices.Contains(u.Drained, l.Name) && !slices.ContainsFunc(before, func(b steering.SteeredBind) bool { return b.Bind == l.Bind }) {
+		if slices.Contains(u.Drained, l.Name) &&
+			!slices.ContainsFunc(before, func(b steering.SteeredBind) bool { return b.Bind == l.Bind }) {
 			continue
 		}
-		f.sockets = append(f.sockets, steering.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
+		f.sockets = append(f.sockets,
+			steering.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
 	}
 	found, err := new(discovered.Cache).Decode(u.Files[config.FoundFile])
 	if err != nil {
@@ -211,7 +213,8 @@ func (f *fakeSupervisor) OpenListener(_ context.Context, name string) error {
 	}
 	for i, l := range f.listeners {
 		if l.Name == name && !slices.ContainsFunc(f.sockets, func(b steering.SteeredBind) bool { return b.Bind == l.Bind }) {
-			f.sockets = append(slices.Clone(f.sockets), steering.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
+			f.sockets = append(slices.Clone(f.sockets),
+				steering.SteeredBind{Bind: l.Bind, Sockets: []int{100 * (i + 1), 100*(i+1) + 1}, Live: slices.Clone(f.live)})
 			f.diary.add("workers: open %s", name)
 		}
 	}

@@ -27,7 +27,8 @@ func TestFilesAreInForceOrTheCommandFails(t *testing.T) {
 			return !strings.HasPrefix(l.run(command{strings.Fields(line), body}), "error")
 		}
 		list, text, previous := contents[0], 1, 0
-		if !run("write a.lst", list) || !run("file", "node: { data_dir: DIR/data }\n"+objects(0)) || !run("start", "") || !run("adopt", "") || !run("apply", objects(1)) {
+		if !run("write a.lst", list) || !run("file", "node: { data_dir: DIR/data }\n"+objects(0)) || !run("start", "") ||
+			!run("adopt", "") || !run("apply", objects(1)) {
 			t.Fatal("the node does not start")
 		}
 		random := rand.New(rand.NewPCG(seed, 0))

@@ -94,7 +94,8 @@ type workerFacts interface {
 
 func newLifecycle(h host, o Options) *Lifecycle {
 	lc := &Lifecycle{
-		host: h, origin: o.State.origin, state: o.State, booted: o.State.config, dataDir: o.State.dir, log: o.Log, now: o.Now, changes: newSemaphore(),
+		host: h, origin: o.State.origin, state: o.State, booted: o.State.config, dataDir: o.State.dir,
+		log: o.Log, now: o.Now, changes: newSemaphore(),
 		workers: o.Supervisor, finder: o.Discovery, issuer: o.Certificates, calls: o.Calls, store: o.Store,
 		filesChanged: make(chan struct{}, 1),
 	}
@@ -148,7 +149,8 @@ func (lc *Lifecycle) report(s *Snapshot, settled bool) {
 		add("data_dir", "the running configuration cannot be saved: "+lc.saveErr.Error(), datadir.WriteHint)
 	}
 	if err := lc.reversion.err; err != nil {
-		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s", s.Generation, firstLine(api.Public(err))),
+		add("config", fmt.Sprintf("generation %s was not confirmed, but lbd cannot revert it: %s",
+			s.Generation, firstLine(api.Public(err))),
 			"fix the cause, and lbd retries automatically; or run `lbctl config confirm`")
 	}
 	expired, expiring := expiryWarnings(s.running, lc.now())

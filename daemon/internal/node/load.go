@@ -163,7 +163,8 @@ func (s *State) choose() error {
 	s.source.released = last.Released
 	if last.Owner == datadir.OwnedShared {
 		if s.origin.Compiled != nil {
-			return fmt.Errorf("%s has a shared configuration, which a program with its own Config cannot use; set another Config.Node.DataDir", s.dir.Path)
+			return fmt.Errorf("%s has a shared configuration, which a program with its own Config cannot use; "+
+				"set another Config.Node.DataDir", s.dir.Path)
 		}
 		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedShared, []byte(last.Objects), sourceOf(last).revision
 		s.source.shared = s.shared

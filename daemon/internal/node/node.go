@@ -202,14 +202,18 @@ func New(o Options) (*Node, error) {
 		requests: make(chan request), noted: make(chan struct{}, 1),
 		serving: make(chan struct{}), stopped: make(chan struct{}),
 		overrideChanges: newSemaphore(),
-		overrides:       o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true}, loadWarnings: o.State.warnings,
+		overrides:       o.State.overrides, datapath: datapathState{force: true}, live: liveness{gone: true},
+		loadWarnings:   o.State.warnings,
 		listenerDrains: map[string]*listenerDrain{}, backendDrains: map[lb.BackendID]*drain{},
 		disk: diskState{err: o.State.lockErr}, awaitsWorkers: o.State.reloadedBy != "",
 	}
 	if t := o.State.trial; t != nil { // move the deadline to this process's monotonic clock
 		t.Until = o.Now().Add(min(t.Until.Sub(o.Now()), maxTrial))
 	}
-	n.running = running{source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation, listed: c, config: c, trial: o.State.trial}
+	n.running = running{
+		source: o.State.source, summary: o.State.source.summarize(), generation: o.State.current.Generation,
+		listed: c, config: c, trial: o.State.trial,
+	}
 	n.openParts()
 	n.pinned.ledger = retention.New(c.Node.Name)
 	n.loadVIPHistory()
@@ -227,7 +231,9 @@ func New(o Options) (*Node, error) {
 func (n *Node) openParts() {
 	o, name := n.opts, n.booted.Node.Name
 	var warnings [5]string
-	n.purges, warnings[0] = purge.New(purge.Options{Node: name, Cluster: o.Cluster, Workers: o.Supervisor, DataDir: n.dataDir, Log: n.log, Await: n.await})
+	n.purges, warnings[0] = purge.New(purge.Options{
+		Node: name, Cluster: o.Cluster, Workers: o.Supervisor, DataDir: n.dataDir, Log: n.log, Await: n.await,
+	})
 	n.canaries, warnings[1] = canary.NewController(n.booted, canary.Options{
 		Node: name, Cluster: o.Cluster, DataDir: n.dataDir, Log: n.log, Now: o.Now, Event: n.event, Changed: n.Wake,
 		Outcomes: func() map[string]stats.CanaryOutcomes { return o.Supervisor.Stats().Canaries },

@@ -51,7 +51,9 @@ func TestNodeFollowsTheTranscripts(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			l := &lab{t: t, dir: dir, file: filepath.Join(dir, "lbd.yaml"), diary: &diary{}}
 			// The results come from the test, not from the node.
-			l.finder = &fakeDiscovery{diary: l.diary, changed: make(chan struct{}, 1), found: map[string][]config.Backend{}, failing: map[string]error{}}
+			l.finder = &fakeDiscovery{
+				diary: l.diary, changed: make(chan struct{}, 1), found: map[string][]config.Backend{}, failing: map[string]error{},
+			}
 			script(l.run)
 			l.halt()
 		})
@@ -70,7 +72,9 @@ func (l *lab) run(c command) string {
 
 func (l *lab) command(name string, args []string, body string) string {
 	ctx := l.t.Context()
-	options := api.ChangeOptions{By: "test", Match: option(args, "match"), DryRun: option(args, "dry") != "", Force: option(args, "force") != ""}
+	options := api.ChangeOptions{
+		By: "test", Match: option(args, "match"), DryRun: option(args, "dry") != "", Force: option(args, "force") != "",
+	}
 	if c := option(args, "confirm"); c != "" {
 		options.Confirm, _ = time.ParseDuration(c)
 	}
@@ -88,7 +92,8 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.certificate(args[0], args[1], args[2:])
 	case "certificates":
 		for _, c := range l.node.Snapshot().Certificates() {
-			l.diary.add("%s %s default %v, %v, %s", certificateUser(c), certificateName(c), c.Default, c.Names, time.Until(c.NotAfter).Round(time.Hour))
+			l.diary.add("%s %s default %v, %v, %s",
+				certificateUser(c), certificateName(c), c.Default, c.Names, time.Until(c.NotAfter).Round(time.Hour))
 		}
 	case "counts":
 		for _, s := range l.node.Samples() {
@@ -122,7 +127,9 @@ func (l *lab) command(name string, args []string, body string) string {
 		l.finder.set(strings.ReplaceAll(args[0], "_", " "), errors.New(strings.Join(args[1:], " ")))
 	case "diff":
 		done, err := l.node.Config().Diff(ctx, api.Draft{Text: []byte(strings.ReplaceAll(body, "DIR", l.dir)), Name: "new.yaml"})
-		return l.applied(api.ChangeResult{Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Generation: l.node.Snapshot().Generation}, err)
+		return l.applied(api.ChangeResult{
+			Changes: done.Changes, Notes: done.Notes, Fatal: done.Fatal, Generation: l.node.Snapshot().Generation,
+		}, err)
 	case "adopt":
 		return l.applied(l.node.Config().Adopt(ctx, options))
 	case "rollback":
@@ -177,7 +184,9 @@ func (l *lab) command(name string, args []string, body string) string {
 		n, _ := strconv.Atoi(args[0])
 		l.workers.set(func() {
 			l.workers.stats.Connections = n
-			l.workers.stats.Samples = []stats.Sample{{Name: "lbd_connections", Labels: []string{"listener", "web"}, Gauge: true, Value: float64(n)}}
+			l.workers.stats.Samples = []stats.Sample{{
+				Name: "lbd_connections", Labels: []string{"listener", "web"}, Gauge: true, Value: float64(n),
+			}}
 		})
 	case "come-and-gone": // number of connections since the start
 		n, _ := strconv.Atoi(args[0])

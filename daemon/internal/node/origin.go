@@ -66,5 +66,6 @@ func (o Origin) checkEditable() error {
 	if o.Compiled == nil {
 		return nil
 	}
-	return fail(Conflict, "change Program.Config, build the program, and run `lbctl upgrade`", "the configuration is compiled into this program")
+	return fail(Conflict, "change Program.Config, build the program, and run `lbctl upgrade`",
+		"the configuration is compiled into this program")
 }

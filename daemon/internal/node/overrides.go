@@ -17,7 +17,9 @@ import (
 
 // changeOverrides computes new drains of the node and its listeners, saves them, and returns
 // when the workers and the fast path have applied them.
-func (n *Node) changeOverrides(ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e lb.Event) error {
+func (n *Node) changeOverrides(
+	ctx context.Context, a api.ChangeOptions, next func(*Snapshot) (datadir.Overrides, error), e lb.Event,
+) error {
 	if err := n.saveOverrides(ctx, a, next, e); err != nil || a.DryRun {
 		return err
 	}
@@ -102,7 +104,8 @@ func (n *Node) awaitSteering(ctx context.Context) bool {
 // steersOverrides reports whether the datapath is up to date with the current overrides and bans.
 func (n *Node) steersOverrides() bool {
 	want, have := plan.Derive(n.observe()).Steering, n.applied.Steering
-	return slices.Equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services) && slices.Equal(want.Sources, have.Sources)
+	return slices.Equal(want.Withdrawn, have.Withdrawn) && reflect.DeepEqual(want.Services, have.Services) &&
+		slices.Equal(want.Sources, have.Sources)
 }
 
 // DrainNode starts or ends the drain of this node.
@@ -181,9 +184,11 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.C
 		err := n.opts.Supervisor.DrainWorker(ctx, name, drain)
 		switch {
 		case errors.Is(err, ErrNoWorker):
-			return fail(NotFound, "`lbctl worker list` lists the workers; those replaced by an upgrade are already draining", "there is no serving worker %q", name)
+			return fail(NotFound, "`lbctl worker list` lists the workers; those replaced by an upgrade are already draining",
+				"there is no serving worker %q", name)
 		case errors.Is(err, ErrLastWorker):
-			return fail(Conflict, "use `lbctl node drain` to drain the node, or `lbctl upgrade` to replace its workers", "%s is the last serving worker", name)
+			return fail(Conflict, "use `lbctl node drain` to drain the node, or `lbctl upgrade` to replace its workers",
+				"%s is the last serving worker", name)
 		case err != nil:
 			return because(err, Unwritable, datadir.WriteHint, "the worker was not changed")
 		}

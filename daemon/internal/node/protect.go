@@ -33,7 +33,8 @@ func protectNotes(s *Snapshot) (notes []string) {
 	case r.sharedProtects:
 		notes = append(notes, "protect in "+s.File+" is ignored, because the shared configuration has its own")
 	case s.Clustered:
-		notes = append(notes, "protect in "+s.File+" applies only to this node; add it to the shared configuration with `lbctl config apply`")
+		notes = append(notes, "protect in "+s.File+
+			" applies only to this node; add it to the shared configuration with `lbctl config apply`")
 	}
 	p := s.Config.Protect
 	if blocks, _ := p.Blocks(); len(p.Block) > 0 {
@@ -66,7 +67,8 @@ func (s *Snapshot) BanOf(client netip.Addr) (longest api.Ban, banned bool) {
 func (s *Snapshot) WhyBlocked(source netip.Addr) string {
 	var why []string
 	if b, banned := s.BanOf(source); banned {
-		why = append(why, strings.TrimSuffix(fmt.Sprintf("%s is banned until %s by %s: %s", b.Network, formatTime(b.Until), b.By, b.Reason), ": "))
+		why = append(why,
+			strings.TrimSuffix(fmt.Sprintf("%s is banned until %s by %s: %s", b.Network, formatTime(b.Until), b.By, b.Reason), ": "))
 	}
 	p, source := s.Config.Protect, source.Unmap()
 	blocks, files := p.Blocks()

@@ -79,9 +79,10 @@ func (n *Node) observe() plan.Observed {
 	f := plan.Observed{
 		Config: n.running.config, Overrides: n.overrides,
 		Leaving: n.nodeDrain.leaving, Overdue: n.nodeDrain.overdue, WithdrawingListeners: n.withdrawingListeners(),
-		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue), OverdueBackends: drainsThat(n.backendDrains, (*drain).isOverdue),
-		SessionBackends: drainsThat(n.backendDrains, (*drain).hasSessions),
-		Sockets:         n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),
+		OverdueListeners: drainsThat(n.listenerDrains, (*listenerDrain).isOverdue),
+		OverdueBackends:  drainsThat(n.backendDrains, (*drain).isOverdue),
+		SessionBackends:  drainsThat(n.backendDrains, (*drain).hasSessions),
+		Sockets:          n.opts.Supervisor.Sockets(), Seed: n.flowSeed(),
 		Addresses: n.addresses.list, Canaries: n.canaries.State().Shares, Banned: n.banned.active, Listed: n.running.blocked.List,
 	}
 	now := n.fastpath()
@@ -93,7 +94,9 @@ func (n *Node) observe() plan.Observed {
 	f.PartlyAttached = f.Fastpath == "off" && n.observed.fastpath.Forwards()
 	if n.opts.Readiness != nil {
 		r := n.opts.Readiness.State()
-		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{Withdrawn: r.Withdrawn, Trial: r.Trial, Kept: r.Kept, LocalOnly: r.LocalOnly}
+		n.observed.readiness, f.Withdrawal = r, plan.Withdrawal{
+			Withdrawn: r.Withdrawn, Trial: r.Trial, Kept: r.Kept, LocalOnly: r.LocalOnly,
+		}
 	}
 	if n.opts.Monitor != nil {
 		var up map[string]state.AddressSet

@@ -31,21 +31,23 @@ func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.Chang
 // ReloadBeforeRestart applies the parts of the file that need no new supervisor. Like the restart that follows, it
 // skips the review and rejects only an edit that an earlier reload has rejected.
 func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
-	_, err := lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
-		next = now.source
-		next.settings, err = lc.readSettings(now, now.owner)
-		if err != nil {
-			return next, err
-		}
-		return next, checkRefused(lc.dataDir, now.settings, next.settings)
-	}})
+	_, err := lc.changeHere(ctx,
+		edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
+			next = now.source
+			next.settings, err = lc.readSettings(now, now.owner)
+			if err != nil {
+				return next, err
+			}
+			return next, checkRefused(lc.dataDir, now.settings, next.settings)
+		}})
 	return err
 }
 
 // checkEntire returns an error if a part of the file would have no effect, even in new processes.
 func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
 	if keys := restartKeys(lc.booted, then.listed); keys != nil {
-		return fail(Rejected, "restart lbd, or undo that change", "%s cannot change while lbd runs. %s", strings.Join(keys, ", "), unchanged(inUse))
+		return fail(Rejected, "restart lbd, or undo that change", "%s cannot change while lbd runs. %s",
+			strings.Join(keys, ", "), unchanged(inUse))
 	}
 	if then.owner != datadir.OwnedShared {
 		return nil
@@ -55,7 +57,8 @@ func (lc *Lifecycle) checkEntire(then running, inUse Generation) error {
 		return &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 	}
 	if changes != nil {
-		return fail(Rejected, "run `lbctl config apply -f "+then.file+"` to use it on all nodes, or remove its listeners, routes, pools and services",
+		return fail(Rejected, "run `lbctl config apply -f "+then.file+
+			"` to use it on all nodes, or remove its listeners, routes, pools and services",
 			"%s differs from the shared configuration in %s. %s", then.file, words.SomeOf(changes), unchanged(inUse))
 	}
 	return nil
@@ -109,7 +112,8 @@ func restartKeys(booted, c *config.Config) []string {
 	if booted.Node.RunDir != c.Node.RunDir {
 		return []string{"node.run_dir"} // the default admin.socket changes with it, so name only the cause
 	}
-	return changedKeys(setting{"fastpath.pins", booted.Fastpath.Pins, c.Fastpath.Pins}, setting{"admin.socket", booted.Admin.Socket, c.Admin.Socket})
+	return changedKeys(setting{"fastpath.pins", booted.Fastpath.Pins, c.Fastpath.Pins},
+		setting{"admin.socket", booted.Admin.Socket, c.Admin.Socket})
 }
 
 // upgradeKeys returns the changed keys that only new processes can apply.
@@ -132,7 +136,8 @@ func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
 // checkUpgrade catches most of the errors that would make new processes fail, before lbd starts any.
 func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error {
 	if _, err := lc.dataDir.Read(now.generation); err != nil {
-		return because(err, Unwritable, datadir.WriteHint, "the reload needs new processes, and lbd could not return to generation %s if they failed", now.name())
+		return because(err, Unwritable, datadir.WriteHint,
+			"the reload needs new processes, and lbd could not return to generation %s if they failed", now.name())
 	}
 	return lc.rehearse(ctx, now, then)
 }
@@ -159,16 +164,20 @@ func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 	file := now.file
 	switch r := lc.reload; {
 	case !r.OK && r.fix != "":
-		return []api.Problem{{Subject: "config", Text: "the last reload failed: " + firstLine(r.Text), Do: r.fix + "; then run `lbctl config reload`"}}
+		return []api.Problem{{
+			Subject: "config", Text: "the last reload failed: " + firstLine(r.Text), Do: r.fix + "; then run `lbctl config reload`",
+		}}
 	case !r.OK && r.Text != "":
-		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("%s has errors, so generation %s stays in use: %s", file, now.name(), firstLine(r.Text)),
-			Do: "correct the file (`lbd validate -c " + file + "` shows the lines), then run `lbctl config reload`"}}
+		return []api.Problem{{Subject: "config",
+			Text: fmt.Sprintf("%s has errors, so generation %s stays in use: %s", file, now.name(), firstLine(r.Text)),
+			Do:   "correct the file (`lbd validate -c " + file + "` shows the lines), then run `lbctl config reload`"}}
 	case !settled:
 		return nil
 	}
 	if keys := lc.upgradeKeys(now.listed); keys != nil { // lbd read the file without a reload, for example after a crash
-		return []api.Problem{{Subject: "config", Text: fmt.Sprintf("the running processes do not apply %s of %s", strings.Join(keys, ", "), file),
-			Do: "run `lbctl config reload`"}}
+		return []api.Problem{{Subject: "config",
+			Text: fmt.Sprintf("the running processes do not apply %s of %s", strings.Join(keys, ", "), file),
+			Do:   "run `lbctl config reload`"}}
 	}
 	return nil
 }

@@ -158,13 +158,15 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	all := outdatedProblems(s)
 	settled := s.Owner == datadir.OwnedShared && !s.AwaitsSharedConfig || s.Outdated != ""
 	if err := n.sharing.Err; settled && err != nil && !errors.Is(err, api.ErrNoStore) {
-		all = append(all, api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
-			Do: n.config.quorumHint()})
+		all = append(all,
+			api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s stays in use, and may be outdated: %v", s.Generation, err),
+				Do: n.config.quorumHint()})
 	}
 	if d := s.Drift; d != nil {
-		all = append(all, api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s cannot be applied on this node, so %s stays in use: %s",
-			d.SharedGeneration, s.Generation, firstLine(d.Text)),
-			Do: "fix the cause on this node, or edit the shared configuration; lbd retries automatically"})
+		all = append(all,
+			api.Problem{Subject: "shared configuration", Text: fmt.Sprintf("%s cannot be applied on this node, so %s stays in use: %s",
+				d.SharedGeneration, s.Generation, firstLine(d.Text)),
+				Do: "fix the cause on this node, or edit the shared configuration; lbd retries automatically"})
 	}
 	for _, p := range s.Peers {
 		if one := s.ConfigStatuses[p.Name]; !p.Self && one.Alive && one.Drift != nil && len(all) < words.MaxNamed {

@@ -41,7 +41,9 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 	}
 	all := slices.Concat(r.invalidCertificates(at), r.blankLists(), probed, r.listed.Notes())
 	for _, h := range r.uncertified[:min(len(r.uncertified), words.MaxNamed)] {
-		all = append(all, r.listed.NoteAt(r.listed.Routes[h.route], "no certificate has the name "+h.name+", so HTTPS clients reject it", uncertifiedHint))
+		all = append(all,
+			r.listed.NoteAt(r.listed.Routes[h.route], "no certificate has the name "+h.name+
+				", so HTTPS clients reject it", uncertifiedHint))
 	}
 	return all
 }
@@ -142,7 +144,8 @@ func emptiedLists(now, then running) (all config.Errors) {
 		if now.contents[name] == nil {
 			previous = removed
 		}
-		if content != nil && slices.ContainsFunc(previous, func(old string) bool { return netlist.WasEmptied(now.contents[old], content) }) {
+		if content != nil &&
+			slices.ContainsFunc(previous, func(old string) bool { return netlist.WasEmptied(now.contents[old], content) }) {
 			all = append(all, config.FatalNote(name, emptyHint, "the list has become empty"))
 		}
 	}
@@ -158,7 +161,8 @@ func undoneRenewals(now, then running) (all config.Errors) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(then.shared.Files())) {
 		if supersedes(now.contents[name], then.contents[name]) {
-			all = append(all, config.FatalNote(name, "update or remove this copy, or send it with `lbctl config put`", "it is older than the one in use"))
+			all = append(all,
+				config.FatalNote(name, "update or remove this copy, or send it with `lbctl config put`", "it is older than the one in use"))
 		}
 	}
 	return all

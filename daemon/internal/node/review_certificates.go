@@ -31,9 +31,11 @@ func (r running) invalidCertificates(at time.Time) (all config.Errors) {
 		case c.Renewal != nil || seen[c.File]:
 			continue
 		case at.After(c.NotAfter):
-			all = append(all, config.FatalNote(c.File, "renew it", "the certificate for %s expired at %s", certificateName(c), formatTime(c.NotAfter)))
+			all = append(all,
+				config.FatalNote(c.File, "renew it", "the certificate for %s expired at %s", certificateName(c), formatTime(c.NotAfter)))
 		case c.NotBefore.Sub(at) > clockSkew:
-			all = append(all, config.FatalNote(c.File, "check the clock", "the certificate for %s is not valid before %s", certificateName(c), formatTime(c.NotBefore)))
+			all = append(all, config.FatalNote(c.File, "check the clock", "the certificate for %s is not valid before %s",
+				certificateName(c), formatTime(c.NotBefore)))
 		default:
 			continue
 		}
@@ -153,7 +155,10 @@ func uncertifiedProblems(r running) []api.Problem {
 	for i, h := range r.uncertified {
 		names[i] = h.name
 	}
-	return []api.Problem{{Subject: "certificate", Text: "is missing for " + words.SomeOf(names) + ", so HTTPS clients cannot reach the routes", Do: uncertifiedHint}}
+	return []api.Problem{{
+		Subject: "certificate", Text: "is missing for " + words.SomeOf(names) +
+			", so HTTPS clients cannot reach the routes", Do: uncertifiedHint,
+	}}
 }
 
 // lostHosts finds hosts that are still routed after a change but have lost their certificate. It returns a fatal note
@@ -161,7 +166,9 @@ func uncertifiedProblems(r running) []api.Problem {
 func lostHosts(now, then running, at time.Time) (all config.Errors) {
 	lost := lostNames(now, then, at.Add(lastMinutes), coverage.routedNames)
 	for _, file := range slices.Sorted(maps.Keys(lost)) {
-		all = append(all, config.FatalNote(file, "remove the routes of a host before its certificate", "no certificate is left for %s", words.SomeOf(lost[file])))
+		all = append(all,
+			config.FatalNote(file, "remove the routes of a host before its certificate", "no certificate is left for %s",
+				words.SomeOf(lost[file])))
 	}
 	return all
 }
@@ -171,7 +178,8 @@ func lostHosts(now, then running, at time.Time) (all config.Errors) {
 func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 	lost := lostNames(now, then, at, coverage.impliedNames)
 	for _, file := range slices.Sorted(maps.Keys(lost)) {
-		all = append(all, fileNote(file, "add a certificate if clients still use that name", "no certificate is left for "+words.SomeOf(lost[file])))
+		all = append(all,
+			fileNote(file, "add a certificate if clients still use that name", "no certificate is left for "+words.SomeOf(lost[file])))
 	}
 	return all
 }

@@ -36,7 +36,8 @@ func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 	}
 	previous := poolsBySender(before.config)
 	for from, pools := range poolsBySender(after.config) {
-		if slices.ContainsFunc(previous[from], before.serves) && !slices.ContainsFunc(pools, func(name string) bool { return !dead[name] }) {
+		if slices.ContainsFunc(previous[from], before.serves) &&
+			!slices.ContainsFunc(pools, func(name string) bool { return !dead[name] }) {
 			names = append(names, pools...)
 		}
 	}

@@ -44,16 +44,17 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 	if err != nil {
 		return api.ChangeResult{}, err
 	}
-	return lc.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true, endsTrial: a.Confirm == 0, next: func(now running) (source, error) {
-		if now.owner == datadir.OwnedFile {
-			return source{}, ownedByFile(now.file)
-		}
-		earlier, err := lc.dataDir.Read(g)
-		if err != nil {
-			return source{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
-		}
-		return lc.withEarlierText(now, now.with(earlier).objects, g, lc.savedSets), nil
-	}})
+	return lc.change(ctx, edit{action: "rollback to " + g.String(), ChangeOptions: a, confirmable: true,
+		endsTrial: a.Confirm == 0, next: func(now running) (source, error) {
+			if now.owner == datadir.OwnedFile {
+				return source{}, ownedByFile(now.file)
+			}
+			earlier, err := lc.dataDir.Read(g)
+			if err != nil {
+				return source{}, because(err, NotFound, historyHint, "generation %s cannot be read", g)
+			}
+			return lc.withEarlierText(now, now.with(earlier).objects, g, lc.savedSets), nil
+		}})
 }
 
 // withEarlierText returns the running source with the text of an earlier generation. If that text names files that are
@@ -187,5 +188,6 @@ func (lc *Lifecycle) fullyNamed(text string) (Generation, error) {
 	if candidates == nil {
 		return g, err
 	}
-	return g, fail(Invalid, "`lbctl config rollback "+candidates[0]+"`", "%s is not the full name of a generation; did you mean %s?", text, strings.Join(candidates, ", "))
+	return g, fail(Invalid, "`lbctl config rollback "+candidates[0]+
+		"`", "%s is not the full name of a generation; did you mean %s?", text, strings.Join(candidates, ", "))
 }

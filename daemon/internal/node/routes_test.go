@@ -57,7 +57,9 @@ fastpath: { interfaces: [eth0] }
 listeners: { web: { bind: "192.0.2.10:80", protocol: tcp, pool: a } }
 pools: { a: { backends: ["10.0.1.1:80"] } }
 `
-	for settings, want := range map[string]bool{"": false, "announce: { bgp: { as: 65011, peers: [{ address: 10.0.0.1, as: 65000 }] } }\n": true} {
+	for settings, want := range map[string]bool{
+		"": false, "announce: { bgp: { as: 65011, peers: [{ address: 10.0.0.1, as: 65000 }] } }\n": true,
+	} {
 		c, err := config.Parse([]byte(text+settings), config.Options{})
 		if err != nil {
 			t.Fatal(err)

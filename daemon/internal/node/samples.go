@@ -113,7 +113,9 @@ func loadSamples(loads []stats.BackendLoad) (all []stats.Sample) {
 		labels := []string{"pool", l.ID.Pool, "backend", l.ID.Address}
 		all = append(all, stats.Sample{Name: "lbd_backend_requests_total", Labels: labels, Value: float64(l.Requests)})
 		for reason, n := range l.Reasons {
-			all = append(all, stats.Sample{Name: "lbd_backend_failures_total", Labels: slices.Concat(labels, []string{"reason", string(reason)}), Value: float64(n)})
+			all = append(all, stats.Sample{
+				Name: "lbd_backend_failures_total", Labels: slices.Concat(labels, []string{"reason", string(reason)}), Value: float64(n),
+			})
 		}
 		if l.Latency != nil {
 			all = append(all, l.Latency.Sample("lbd_backend_first_byte_seconds", labels...))
@@ -130,7 +132,9 @@ func sourceSamples(sources []api.SourceStatus) []stats.Sample {
 			gauge("lbd_discovery_backends", float64(src.Backends), "source", src.Name),
 			gauge("lbd_discovery_failing", boolValue(src.Err != nil), "source", src.Name))
 		for result, count := range map[string]uint64{"answer": src.Lookups - src.Failures, "failure": src.Failures} {
-			all = append(all, stats.Sample{Name: "lbd_discovery_lookups_total", Value: float64(count), Labels: []string{"source", src.Name, "result", result}})
+			all = append(all, stats.Sample{
+				Name: "lbd_discovery_lookups_total", Value: float64(count), Labels: []string{"source", src.Name, "result", result},
+			})
 		}
 	}
 	return all

@@ -218,7 +218,8 @@ func (lc *Lifecycle) joinSharedConfig(ctx context.Context) error {
 	if lc.isAlone() || lc.current().owner != datadir.OwnedFile {
 		return nil
 	}
-	_, err := lc.replica.Edit(ctx, sharedconfig.Request{DryRun: true}, func(a *sharedconfig.Attempt) error { return lc.applyRevision(ctx, a.Head) })
+	_, err := lc.replica.Edit(ctx, sharedconfig.Request{DryRun: true},
+		func(a *sharedconfig.Attempt) error { return lc.applyRevision(ctx, a.Head) })
 	return lc.storeError(err)
 }
 
@@ -239,7 +240,10 @@ func (lc *Lifecycle) storeError(err error) error {
 	case errors.As(err, &unknown):
 		return wrap(Unknown, "repeat the command with --request-id "+unknown.Request+", on any node; it takes effect at most once")
 	case errors.Is(err, context.Canceled):
-		return &Error{Kind: Restart, Text: "lbd stopped or was upgraded during the command; nothing was changed", Hint: "repeat the command", Err: err}
+		return &Error{
+			Kind: Restart, Text: "lbd stopped or was upgraded during the command; nothing was changed",
+			Hint: "repeat the command", Err: err,
+		}
 	case isLocked:
 		return wrap(Conflict, "wait, or run `lbctl config confirm` or `lbctl config rollback` on "+locked.Node)
 	case errors.Is(err, api.ErrNoStore) && now.owner == datadir.OwnedFile:

@@ -31,28 +31,30 @@ func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a 
 	if len(names) == 0 {
 		return api.ChangeResult{}, fail(Invalid, "", "the request has no files")
 	}
-	return lc.change(ctx, edit{action: "put " + words.SomeOf(names), command: commandWith("put", files), ChangeOptions: a, confirmable: true,
-		next: func(now running) (source, error) {
-			if now.owner == datadir.OwnedFile {
-				return source{}, fail(OwnedByFile, "", "this node reads its files by itself, because %s configures it; "+
-					"replace them on each node, or run `lbctl config adopt` to share them", now.file)
-			}
-			contents := map[string][]byte{}
-			for name, f := range now.shared.Files() {
-				contents[name] = f.Content
-			}
-			for name, f := range files {
-				contents[name] = f.Content
-			}
-			named := slices.Compact(slices.Sorted(now.listed.SharedFiles(contents)))
-			for _, name := range names {
-				if _, found := slices.BinarySearch(named, name); !found {
-					return source{}, fail(NotFound, "write NAME=PATH, where NAME is a file that the configuration refers to: "+words.SomeOf(named),
-						"the shared configuration names no file %s", name)
+	return lc.change(ctx,
+		edit{action: "put " + words.SomeOf(names), command: commandWith("put", files), ChangeOptions: a, confirmable: true,
+			next: func(now running) (source, error) {
+				if now.owner == datadir.OwnedFile {
+					return source{}, fail(OwnedByFile, "", "this node reads its files by itself, because %s configures it; "+
+						"replace them on each node, or run `lbctl config adopt` to share them", now.file)
 				}
-			}
-			return now.source.withSent(files), nil
-		}})
+				contents := map[string][]byte{}
+				for name, f := range now.shared.Files() {
+					contents[name] = f.Content
+				}
+				for name, f := range files {
+					contents[name] = f.Content
+				}
+				named := slices.Compact(slices.Sorted(now.listed.SharedFiles(contents)))
+				for _, name := range names {
+					if _, found := slices.BinarySearch(named, name); !found {
+						return source{}, fail(NotFound, "write NAME=PATH, where NAME is a file that the configuration refers to: "+
+							words.SomeOf(named),
+							"the shared configuration names no file %s", name)
+					}
+				}
+				return now.source.withSent(files), nil
+			}})
 }
 
 // commandWith appends the digests of files to command, so that the result identifies an edit together with its files.
@@ -166,7 +168,9 @@ func fileDifferences(old, then running) (all []api.Difference) {
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		if before, had := old.contents[name]; had && !bytes.Equal(before, then.contents[name]) {
-			all = append(all, api.Difference{Path: "files." + name, Text: "changed the content of " + name, Breaks: droppedNames(old.known[name], then.known[name])})
+			all = append(all, api.Difference{
+				Path: "files." + name, Text: "changed the content of " + name, Breaks: droppedNames(old.known[name], then.known[name]),
+			})
 		}
 	}
 	return all
@@ -214,7 +218,8 @@ func (lc *Lifecycle) KeysChanged(ctx context.Context) {
 
 func sharedFileNotes(s *Snapshot) []string {
 	if names := s.running.onDisk; s.Clustered && len(names) > 0 {
-		return []string{"each node reads " + words.SomeOf(slices.Clone(names)) + " from its own disk; to share the contents, run `lbctl config show | lbctl config apply -f -`"}
+		return []string{"each node reads " + words.SomeOf(slices.Clone(names)) +
+			" from its own disk; to share the contents, run `lbctl config show | lbctl config apply -f -`"}
 	}
 	return nil
 }

@@ -193,7 +193,8 @@ func TestACommitLeavesTheSocketsToTheFastPath(t *testing.T) {
 func secureRevision(counter uint64, port int) sharedconfig.Document {
 	var d sharedconfig.Document
 	d.Revision = state.Revision{Generation: Generation{Counter: counter, Node: "edge-2"}, Incarnation: 1}
-	d.Text = fmt.Appendf(nil, `listeners: { web: { bind: ":%d", protocol: https, tls: { certificates: { cert: a.pem, key: a.key } } } }`, port)
+	d.Text = fmt.Appendf(nil,
+		`listeners: { web: { bind: ":%d", protocol: https, tls: { certificates: { cert: a.pem, key: a.key } } } }`, port)
 	return d
 }
 

@@ -87,10 +87,12 @@ func (n *Node) publish(d plan.Desired) {
 		running: n.running, banned: n.banned, Version: n.opts.Version, Started: n.started, Serving: n.applied != nil,
 		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
 		Owner: n.running.owner, File: n.running.file, Config: c,
-		Overrides: n.overrides, State: d.State, Ready: d.Ready && !d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Trial: n.running.shownTrial(),
-		Drain:          DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
-		EmptyListeners: drainsThat(n.listenerDrains, (*listenerDrain).isEmpty), ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
-		VIPs: d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
+		Overrides: n.overrides, State: d.State, Ready: d.Ready &&
+			!d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Trial: n.running.shownTrial(),
+		Drain:           DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
+		EmptyListeners:  drainsThat(n.listenerDrains, (*listenerDrain).isEmpty),
+		ClosedListeners: drainsThat(n.listenerDrains, (*listenerDrain).isClosed),
+		VIPs:            d.Steering.VIPs, Reach: d.Reach, Sockets: d.Steering.Binds, Fastpath: n.fastpath(),
 		Readiness: n.observed.readiness, Servable: d.Servable,
 	}
 	s.SharedGeneration = cmp.Or(n.running.revision.Generation, n.running.revision.Inherited)
@@ -108,8 +110,10 @@ func (n *Node) publish(d plan.Desired) {
 	}
 	s.Notes = n.notes(d, s)
 	n.config.report(s, s.Serving && !n.awaitsWorkers)
-	s.Problems = slices.Concat(s.Problems, n.ownProblems(), workerProblems(s), reachProblems(d.Reach), clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
-	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c), s.Problems, s.Moved.problems(), n.backends.State().Problems(), n.bans.Problems())
+	s.Problems = slices.Concat(s.Problems, n.ownProblems(), workerProblems(s), reachProblems(d.Reach),
+		clusterProblems(s), n.documentProblems(s), n.canaries.State().Problems())
+	s.Problems = slices.Concat(s.Readiness.Problems, unansweredProblems(s), plan.NATProblems(c),
+		s.Problems, s.Moved.problems(), n.backends.State().Problems(), n.bans.Problems())
 	s.Problems, s.Notes = append(s.Problems, protectProblems(s)...), append(s.Notes, protectNotes(s)...)
 	n.disagreement.addTo(s)
 	n.snapshot.Store(s)
@@ -165,7 +169,8 @@ func workerProblems(s *Snapshot) []api.Problem {
 			if w.Detail != "" {
 				text += ": " + w.Detail
 			}
-			all = append(all, api.Problem{Subject: "worker " + w.Name, Text: text, Do: "check the log; lbd restarts the worker automatically"})
+			all = append(all,
+				api.Problem{Subject: "worker " + w.Name, Text: text, Do: "check the log; lbd restarts the worker automatically"})
 		}
 	}
 	if slots, live := plan.CountSlots(s.Sockets); slots > 0 && live == 0 {
@@ -185,11 +190,15 @@ func clusterProblems(s *Snapshot) []api.Problem {
 			met = met || p.State != api.PeerDead
 		}
 		if p.State == api.PeerUnresponsive {
-			all = append(all, api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip; it serves traffic, but applies no changes",
-				Do: "check that lbd runs on that host, and that the port of cluster.bind is open"})
+			all = append(all,
+				api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip; it serves traffic, but applies no changes",
+					Do: "check that lbd runs on that host, and that the port of cluster.bind is open"})
 		}
 		if p.State == api.PeerDead {
-			all = append(all, api.Problem{Subject: "node " + p.Name, Text: "does not answer gossip", Do: "check that host, the network between the nodes, and its cluster.key_file"})
+			all = append(all, api.Problem{
+				Subject: "node " + p.Name, Text: "does not answer gossip",
+				Do: "check that host, the network between the nodes, and its cluster.key_file",
+			})
 		}
 	}
 	if seeds := otherSeeds(s.Config.Cluster); !met && len(seeds) > 0 {
@@ -225,13 +234,16 @@ func (n *Node) notes(d plan.Desired, s *Snapshot) []string {
 	}
 	notes = slices.Concat(notes, fastpathNotes(s.Fastpath), replyNotes(n.booted, s.Fastpath))
 	if s.Owner == datadir.OwnedShared && n.running.fileHasObjects {
-		notes = append(notes, fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
+		notes = append(notes,
+			fmt.Sprintf("listeners, routes, pools and services in %s are ignored, because they are configured with lbctl", s.File))
 	}
 	if s.Owner == datadir.OwnedShared && errors.Is(n.sharing.Err, api.ErrNoStore) && len(s.Peers) > 1 {
 		notes = append(notes, "the configuration cannot be edited yet: lbd creates its store when most nodes are up")
 	}
 	if t := s.Trial; t != nil {
-		notes = append(notes, fmt.Sprintf("generation %s is waiting for confirmation: lbd reverts to %s at %s unless you run `lbctl config confirm`", s.Generation, t.Back, formatTime(t.Until)))
+		notes = append(notes,
+			fmt.Sprintf("generation %s is waiting for confirmation: lbd reverts to %s at %s unless you run `lbctl config confirm`",
+				s.Generation, t.Back, formatTime(t.Until)))
 	}
 	if s.Serving {
 		notes = append(notes, n.opts.Supervisor.Notes()...)

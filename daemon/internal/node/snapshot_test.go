@@ -20,11 +20,14 @@ func TestClusterProblemsHaveAFix(t *testing.T) {
 		want  int
 	}{
 		{"all are here", []string{"10.0.0.12:7946"}, []api.Peer{self, {Member: steering.Member{Name: "edge-2"}, State: api.PeerAlive}}, 0},
-		{"one is dead", []string{"10.0.0.12:7946"}, []api.Peer{self, {Member: steering.Member{Name: "edge-2"}, State: api.PeerAlive}, {Member: steering.Member{Name: "edge-3"}, State: api.PeerDead}}, 1},
+		{"one is dead", []string{"10.0.0.12:7946"},
+			[]api.Peer{self, {Member: steering.Member{Name: "edge-2"}, State: api.PeerAlive},
+				{Member: steering.Member{Name: "edge-3"}, State: api.PeerDead}}, 1},
 		{"no seed answers", []string{"10.0.0.12:7946"}, []api.Peer{self}, 1},
 		{"the only seed is this node", []string{"10.0.0.11:7946"}, []api.Peer{self}, 0},
 		{"there is no seed", nil, []api.Peer{self}, 0},
-		{"the other members have left", []string{"10.0.0.12:7946"}, []api.Peer{self, {Member: steering.Member{Name: "edge-2"}, State: api.PeerLeft}}, 0},
+		{"the other members have left", []string{"10.0.0.12:7946"},
+			[]api.Peer{self, {Member: steering.Member{Name: "edge-2"}, State: api.PeerLeft}}, 0},
 	} {
 		s := &Snapshot{Clustered: true, Peers: c.peers, Config: &config.Config{Cluster: &config.ClusterSettings{
 			Bind: netip.MustParseAddrPort("10.0.0.11:7946"), Join: c.join}}}

@@ -83,7 +83,9 @@ func (s source) document() []byte {
 }
 
 func (s source) parse(filters map[string]func(config.Node) error, previous *config.Config) (*config.Config, error) {
-	o := config.Options{File: s.file, Objects: cmp.Or(s.edited, sharedConfigName), Filters: filters, Previous: previous, Notes: new(config.Errors)}
+	o := config.Options{
+		File: s.file, Objects: cmp.Or(s.edited, sharedConfigName), Filters: filters, Previous: previous, Notes: new(config.Errors),
+	}
 	if s.owner == datadir.OwnedShared {
 		return config.ParseWith(s.settings, s.objects, o)
 	}

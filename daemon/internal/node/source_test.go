@@ -61,7 +61,8 @@ func TestVariablesAreReplacedWhenTheFileIsRead(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Load(Origin{File: file}); err == nil || !strings.HasPrefix(err.Error(), file+":2:27: LB1023 variable LBD_TEST_BIND is not set") {
+	if _, err := Load(Origin{File: file}); err == nil ||
+		!strings.HasPrefix(err.Error(), file+":2:27: LB1023 variable LBD_TEST_BIND is not set") {
 		t.Errorf("without the variable, the error is %v", err)
 	}
 	t.Setenv("LBD_TEST_BIND", "127.0.0.1:8080")
@@ -88,7 +89,8 @@ func TestANodeWithADocumentStartsWithItsLastSettingsIfAVariableIsNotSet(t *testi
 			{"${LBD_TEST_UNSET}", "include: gone/*.yaml", "second"},
 		} {
 			l.halt()
-			l.command("file", nil, fmt.Sprintf("node: { data_dir: DIR }\ntrace: { to: \"http://otel\", headers: { key: %q } }\n%s\n", c.key, c.more))
+			l.command("file", nil,
+				fmt.Sprintf("node: { data_dir: DIR }\ntrace: { to: \"http://otel\", headers: { key: %q } }\n%s\n", c.key, c.more))
 			if failed := l.start("start"); failed != "" {
 				t.Fatal(failed)
 			}

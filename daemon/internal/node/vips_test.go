@@ -37,7 +37,9 @@ func TestPeersHaveTimeToAddAVIP(t *testing.T) {
 		n.spread.added.expire(now)
 		n.spread.note(n.opts.Now(), s.VIPs, nil)
 		peer := api.Peer{Member: steering.Member{Name: "b"}, State: api.PeerAlive, Listed: true}
-		plan.MarkVIPs(plan.Observed{Peers: []api.Peer{peer}, Served: map[string][]steering.VIP{"b": {}}, AddedVIPs: n.spread.added.list()}, nil, &s)
+		plan.MarkVIPs(plan.Observed{
+			Peers: []api.Peer{peer}, Served: map[string][]steering.VIP{"b": {}}, AddedVIPs: n.spread.added.list(),
+		}, nil, &s)
 		return s.LocalOnly
 	}
 	if got := localOnly(); !slices.Equal(got, []steering.VIP{web}) {
@@ -63,7 +65,9 @@ func TestOnlyMembersPublishThatTheyServeNothing(t *testing.T) {
 	c := newFakeCluster(&diary{})
 	n := &Node{opts: Options{Cluster: c}}
 	for member, want := range map[string]string{"a": "[]", "b": ""} {
-		n.publishVIPs(plan.Desired{Steering: steering.Steering{Self: "a", Epochs: []steering.Epoch{{Members: []steering.Member{{Name: member}}}}}})
+		n.publishVIPs(plan.Desired{
+			Steering: steering.Steering{Self: "a", Epochs: []steering.Epoch{{Members: []steering.Member{{Name: member}}}}},
+		})
 		if got := string(c.Body("edge-1", vipsTopic.Name)); got != want {
 			t.Errorf("with the member %s, node a publishes %q, want %q", member, got, want)
 		}

@@ -48,8 +48,10 @@ func (e *Exporter) Prepare(c *config.Config, files map[string][]byte, version st
 	}
 	return &Collector{
 		settings: c.Trace, cas: bytes.Clone(cas),
-		envelope: fmt.Appendf(nil, `{"resourceSpans":[{"resource":{"attributes":[%s,%s,%s]},"scopeSpans":[{"scope":{"name":"lbd"},"spans":[`,
-			attribute("service.name", c.Trace.Service), attribute("service.version", version), attribute("service.instance.id", c.Node.Name)),
+		envelope: fmt.Appendf(nil,
+			`{"resourceSpans":[{"resource":{"attributes":[%s,%s,%s]},"scopeSpans":[{"scope":{"name":"lbd"},"spans":[`,
+			attribute("service.name", c.Trace.Service), attribute("service.version", version),
+			attribute("service.instance.id", c.Node.Name)),
 		transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, TLSHandshakeTimeout: requestTimeout,
 			IdleConnTimeout: idleTimeout, MaxResponseHeaderBytes: maxResponse},
 	}, nil
@@ -109,7 +111,10 @@ func readResult(res *http.Response, spans uint64) result {
 	if rejected == 0 {
 		return result{accepted: spans}
 	}
-	return result{accepted: spans - min(rejected, spans), err: fmt.Errorf("the collector rejected %d spans: %.200q", rejected, body.PartialSuccess.ErrorMessage)}
+	return result{
+		accepted: spans - min(rejected, spans),
+		err:      fmt.Errorf("the collector rejected %d spans: %.200q", rejected, body.PartialSuccess.ErrorMessage),
+	}
 }
 
 // retryAfter reads seconds or a date (RFC 9110, section 10.2.3); 0: the value is neither.

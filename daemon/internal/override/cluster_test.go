@@ -50,7 +50,10 @@ func newCluster(t failer, dir string, names ...string) *cluster {
 	byName := map[string]*node{}
 	network := &gossiptest.Network{Manual: true, Alive: func(a, b string) bool { return byName[a].side == byName[b].side }}
 	for _, name := range names {
-		n := &node{cluster: c, name: name, store: datadir.Dir{Path: filepath.Join(dir, name)}, config: listing(first, second), now: time.Unix(1e9, 0)}
+		n := &node{
+			cluster: c, name: name, store: datadir.Dir{Path: filepath.Join(dir, name)}, config: listing(first, second),
+			now: time.Unix(1e9, 0),
+		}
 		n.Member, byName[name] = network.Member(name), n
 		c.nodes = append(c.nodes, n)
 		n.start()
@@ -292,7 +295,9 @@ func TestTheLargestTableFitsIntoGossip(t *testing.T) {
 	a, b := c.nodes[0], c.nodes[1]
 	all := map[lb.BackendID]state.Admin{}
 	for i := range maxMarks {
-		all[lb.BackendID{Pool: fmt.Sprint("pool-", i%977), Address: fmt.Sprintf("10.%d.%d.%d:8080", i%251, i%241, i%239)}] = state.Admin{Drain: true}
+		all[lb.BackendID{
+			Pool: fmt.Sprint("pool-", i%977), Address: fmt.Sprintf("10.%d.%d.%d:8080", i%251, i%241, i%239),
+		}] = state.Admin{Drain: true}
 	}
 	if _, err := a.Restore(all, "ann"); err != nil {
 		t.Fatal(err)

@@ -321,7 +321,9 @@ func (s *State) Problems() []api.Problem {
 	if s.Unsaved == nil {
 		return nil
 	}
-	return []api.Problem{{Subject: "data_dir", Text: "the overrides of backends cannot be saved: " + s.Unsaved.Error(), Do: datadir.WriteHint}}
+	return []api.Problem{{
+		Subject: "data_dir", Text: "the overrides of backends cannot be saved: " + s.Unsaved.Error(), Do: datadir.WriteHint,
+	}}
 }
 
 func notify(c chan<- struct{}) {

@@ -29,13 +29,16 @@ cache: { share: true }
 	f := Observed{Config: c, Clustered: true, CacheSecrets: [][]byte{{1}}, Peers: []api.Peer{
 		peer("edge-1", api.PeerAlive, true, 2), peer("edge-2", api.PeerUnresponsive, true, 4), peer("drains", api.PeerAlive, true, 0),
 		peer("dead", api.PeerDead, true, 2), peer("starts", api.PeerAlive, false, 2), peer("shares-nothing", api.PeerAlive, true, 2),
-	}, CacheAddresses: map[string]netip.AddrPort{"edge-1": address, "edge-2": address, "drains": address, "dead": address, "starts": address}}
+	}, CacheAddresses: map[string]netip.AddrPort{
+		"edge-1": address, "edge-2": address, "drains": address, "dead": address, "starts": address,
+	}}
 	s := Derive(f).State.Cache
 	want := []state.CacheNode{{Name: "edge-1", Address: address, Weight: 2}, {Name: "edge-2", Address: address, Weight: 4}}
 	if s == nil || s.Self != "edge-1" || s.Bind != netip.MustParseAddrPort("127.0.0.1:7947") || !slices.Equal(s.Nodes, want) {
 		t.Errorf("the plan is %+v", s)
 	}
-	if want := []state.CacheNode{{Name: "drains", Address: address}, {Name: "dead", Address: address}, {Name: "starts", Address: address}}; !slices.Equal(s.Others, want) {
+	if want := []state.CacheNode{{Name: "drains", Address: address}, {Name: "dead", Address: address},
+		{Name: "starts", Address: address}}; !slices.Equal(s.Others, want) {
 		t.Errorf("the other nodes that get invalidations are %+v", s.Others)
 	}
 	f.Clustered = false

@@ -23,7 +23,8 @@ pools: { p: { backends: ["10.0.0.1:53", "10.0.0.2:53", "10.0.0.2:54"] } }
 	if d.Weight == 0 || len(d.Steering.VIPs) != 1 {
 		t.Errorf("weight %d, VIPs %v", d.Weight, d.Steering.VIPs)
 	}
-	if b := d.Steering.Services[0].Backends; len(b) != 2 || b[1].Port != 54 || !strings.Contains(fmt.Sprint(d.Notes), "10.0.0.1:53 is on this node") {
+	if b := d.Steering.Services[0].Backends; len(b) != 2 || b[1].Port != 54 ||
+		!strings.Contains(fmt.Sprint(d.Notes), "10.0.0.1:53 is on this node") {
 		t.Errorf("backends %v, notes %q", b, d.Notes)
 	}
 }

@@ -52,7 +52,8 @@ func VIPAddresses(f Observed) (all []netip.Addr) {
 // that only services use, since services need XDP.
 func AnswerableVIPs(f Observed) []netip.Addr {
 	return slices.DeleteFunc(VIPAddresses(f), func(vip netip.Addr) bool {
-		return !f.forwards() && !slices.ContainsFunc(f.Config.Listeners, func(l *config.Listener) bool { return l.Bind.Addr().Unmap() == vip })
+		return !f.forwards() &&
+			!slices.ContainsFunc(f.Config.Listeners, func(l *config.Listener) bool { return l.Bind.Addr().Unmap() == vip })
 	})
 }
 

@@ -275,7 +275,9 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 			}
 		}
 		if f.Fastpath == "off" {
-			notes = append(notes, fmt.Sprintf("listener %s: %s is a VIP, but the fast path is off: this node serves every packet that the network delivers to it", l.Name, l.Bind))
+			notes = append(notes,
+				fmt.Sprintf("listener %s: %s is a VIP, but the fast path is off: "+
+					"this node serves every packet that the network delivers to it", l.Name, l.Bind))
 		}
 	}
 	if f.Clustered {
@@ -326,7 +328,8 @@ func configNotes(c *config.Config) []string {
 func overrideNotes(c *config.Config, o datadir.Overrides) []string {
 	var notes []string
 	if !o.DrainSince.IsZero() {
-		notes = append(notes, "an operator has been draining this node since "+o.DrainSince.Format(time.RFC3339)+"; `lbctl node undrain` cancels the drain")
+		notes = append(notes, "an operator has been draining this node since "+o.DrainSince.Format(time.RFC3339)+
+			"; `lbctl node undrain` cancels the drain")
 	}
 	var listeners []string
 	for name, since := range o.Listeners {

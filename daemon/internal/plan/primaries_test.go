@@ -68,7 +68,9 @@ func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 				}
 			}
 			now := nodes[0].Primaries["db"].Address
-			isContested := slices.ContainsFunc(nodes, func(f Observed) bool { return f.Primaries["db"].Contested && f.Health[id(now)] == lb.Busy })
+			isContested := slices.ContainsFunc(nodes, func(f Observed) bool {
+				return f.Primaries["db"].Contested && f.Health[id(now)] == lb.Busy
+			})
 			switch {
 			case slices.ContainsFunc(nodes, func(f Observed) bool { return f.Primaries["db"].Address != now }):
 				t.Fatalf("seed %d, step %d: the nodes disagree", seed, step)
@@ -76,7 +78,8 @@ func TestNodesAgreeOnAPrimaryAndKeepItWhileItPassesOnOne(t *testing.T) {
 				t.Fatalf("seed %d, step %d: %s replaces %s, which passes", seed, step, now, before)
 			case now != before && !passes(now):
 				t.Fatalf("seed %d, step %d: %s takes over without passing", seed, step, now)
-			case !passes(now) && !isContested && slices.ContainsFunc(addresses, passes) && !slices.ContainsFunc(nodes, func(f Observed) bool { return len(f.Health) == 0 }):
+			case !passes(now) && !isContested && slices.ContainsFunc(addresses, passes) &&
+				!slices.ContainsFunc(nodes, func(f Observed) bool { return len(f.Health) == 0 }):
 				t.Fatalf("seed %d, step %d: %s fails everywhere, but stays", seed, step, now)
 			}
 			files = append(files, nodes[0].Primaries)
@@ -120,10 +123,16 @@ func TestAPrimaryFollowsItsNameTheMajorityAndTheOperator(t *testing.T) {
 		{name: "removed", own: Primary{Address: "old:1"}, want: "a:1"},
 		{name: "drained", own: serves["db"], drained: true, want: "a:1"},
 		{name: "the minority of a partition", own: Primary{Address: "a:1", Term: 2}, peers: []Primaries{serves, serves}, want: "b:1"},
-		{name: "the newer of two", own: Primary{Address: "b:1", Term: 2}, peers: []Primaries{{"db": {Address: "a:1", Term: 1, Passes: true}}}, want: "b:1"},
+		{
+			name: "the newer of two", own: Primary{Address: "b:1", Term: 2},
+			peers: []Primaries{{"db": {Address: "a:1", Term: 1, Passes: true}}}, want: "b:1",
+		},
 	} {
 		a, b := lb.BackendID{Pool: "db", Address: "a:1"}, lb.BackendID{Pool: "db", Address: "b:1"}
-		f := Observed{Config: databasePool("a:1", "b:1"), Primaries: Primaries{"db": test.own}, Health: map[lb.BackendID]lb.Health{a: lb.Up, b: lb.Up}}
+		f := Observed{
+			Config: databasePool("a:1", "b:1"), Primaries: Primaries{"db": test.own},
+			Health: map[lb.BackendID]lb.Health{a: lb.Up, b: lb.Up},
+		}
 		f.Config.Pools[0].Backends[1].Name = "b.example:1"
 		f.Overrides.Backends = map[lb.BackendID]state.Admin{b: {Drain: test.drained}}
 		f.Primaries = NextPrimaries(f, test.peers)

@@ -33,7 +33,8 @@ func services(f Observed) []steering.SteeredService {
 // backends take new flows.
 func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable func(*config.Backend) bool) []steering.SteeredBackend {
 	health, overrides := f.Health, f.backendOverrides()
-	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p, &state.State{Health: health, Up: f.Up, Admin: overrides})
+	policy, facts := state.Policy{Panic: float64(p.Panic), HasCheck: p.Check != nil}, factsOf(p,
+		&state.State{Health: health, Up: f.Up, Admin: overrides})
 	selection := state.Select(policy, facts)
 	var main, backup []steering.SteeredBackend
 	for i, b := range p.Backends {
@@ -133,7 +134,8 @@ func serviceNotes(f Observed) (notes []string) {
 	for _, s := range f.Config.Services {
 		switch {
 		case IsLocal(s.Bind.Addr(), f.Addresses):
-			notes = append(notes, fmt.Sprintf("service %s: %s is an address of this node, not a VIP, so no packets are forwarded", s.Name, s.Bind))
+			notes = append(notes,
+				fmt.Sprintf("service %s: %s is an address of this node, not a VIP, so no packets are forwarded", s.Name, s.Bind))
 		case s.IsNAT() && f.forwards():
 			notes = append(notes, natNotes(f, s)...)
 		}

@@ -26,7 +26,9 @@ func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes
 			s.LocalOnly = append(s.LocalOnly, v)
 		case lack[v] != nil && !slices.Contains(f.AddedVIPs, v):
 			s.LocalOnly = append(s.LocalOnly, v)
-			notes = append(notes, fmt.Sprintf("VIP %s is not configured on %s, so each node serves the new connections that it receives", v, strings.Join(lack[v], ", ")))
+			notes = append(notes,
+				fmt.Sprintf("VIP %s is not configured on %s, so each node serves the new connections that it receives",
+					v, strings.Join(lack[v], ", ")))
 		case slices.Contains(f.RecentlyLocalOnly, v):
 			s.RecentlyLocalOnly = append(s.RecentlyLocalOnly, v)
 		}
@@ -90,10 +92,12 @@ func DeadPeers(f Observed) (names, notes []string) {
 		if slices.Contains(f.Silent, p.Address) {
 			names = append(names, p.Name)
 			if slices.Contains(f.CutOff, p.Address) {
-				notes = append(notes, fmt.Sprintf("node %s is cut off and may be alive, so segments of unknown connections are dropped, not reset", p.Name))
+				notes = append(notes,
+					fmt.Sprintf("node %s is cut off and may be alive, so segments of unknown connections are dropped, not reset", p.Name))
 			}
 		} else if f.Clustered && ListedEver(f.Epochs, p.Name) && f.Fastpath != "off" && p.State == api.PeerDead {
-			notes = append(notes, fmt.Sprintf("node %s does not answer gossip, but its fast path responds, so it keeps its open connections", p.Name))
+			notes = append(notes,
+				fmt.Sprintf("node %s does not answer gossip, but its fast path responds, so it keeps its open connections", p.Name))
 		}
 	}
 	return names, notes

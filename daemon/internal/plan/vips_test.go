@@ -36,10 +36,13 @@ func TestNewConnectionsOfAPartiallyDeployedVIPStay(t *testing.T) {
 		{"one lacks one", []api.Peer{b}, map[string][]steering.VIP{"b": one}, nil, []steering.VIP{mail}, nil},
 		{"one serves nothing yet", []api.Peer{b}, map[string][]steering.VIP{"b": {}}, nil, both, nil},
 		{"a member publishes nothing", []api.Peer{b}, nil, nil, nil, nil},
-		{"members outside the epoch do not count", []api.Peer{with(func(p *api.Peer) { p.Listed = false })}, map[string][]steering.VIP{"b": one}, nil, nil, nil},
-		{"dead members do not count", []api.Peer{with(func(p *api.Peer) { p.State = api.PeerDead })}, map[string][]steering.VIP{"b": one}, nil, nil, nil},
+		{"members outside the epoch do not count", []api.Peer{with(func(p *api.Peer) { p.Listed = false })},
+			map[string][]steering.VIP{"b": one}, nil, nil, nil},
+		{"dead members do not count", []api.Peer{with(func(p *api.Peer) { p.State = api.PeerDead })},
+			map[string][]steering.VIP{"b": one}, nil, nil, nil},
 		{"we do not matter", []api.Peer{with(func(p *api.Peer) { p.Self = true })}, map[string][]steering.VIP{"b": one}, nil, nil, nil},
-		{"a member lacked it recently", []api.Peer{b}, map[string][]steering.VIP{"b": both}, []steering.VIP{mail}, nil, []steering.VIP{mail}},
+		{"a member lacked it recently", []api.Peer{b}, map[string][]steering.VIP{"b": both}, []steering.VIP{mail},
+			nil, []steering.VIP{mail}},
 		{"it was so, and is again", []api.Peer{b}, map[string][]steering.VIP{"b": one}, []steering.VIP{mail}, []steering.VIP{mail}, nil},
 	} {
 		s := steering.Steering{VIPs: both}
@@ -72,21 +75,28 @@ func TestAWithdrawnVIPMovesToMembersThatServeIt(t *testing.T) {
 		notes     int
 	}{
 		{"nothing drains", []api.Peer{b, c}, nil, nil, nil, nil, nil, nil, 0},
-		{"all others serve it", []api.Peer{b, c}, map[string][]steering.VIP{"b": both, "c": both}, one, nil, one, nil, []string{"b", "c"}, 0},
+		{"all others serve it", []api.Peer{b, c}, map[string][]steering.VIP{"b": both, "c": both},
+			one, nil, one, nil, []string{"b", "c"}, 0},
 		{"a member publishes nothing", []api.Peer{b, c}, map[string][]steering.VIP{"c": both}, one, nil, one, nil, []string{"b", "c"}, 0},
-		{"it also drains on another node", []api.Peer{b, c}, map[string][]steering.VIP{"b": {mail}, "c": both}, one, nil, one, nil, []string{"c"}, 0},
+		{"it also drains on another node", []api.Peer{b, c}, map[string][]steering.VIP{"b": {mail}, "c": both},
+			one, nil, one, nil, []string{"c"}, 0},
 		{"no other serves it", []api.Peer{b}, map[string][]steering.VIP{"b": {mail}}, one, nil, nil, nil, nil, 1},
-		{"two drain, and one node serves both", []api.Peer{b, c}, map[string][]steering.VIP{"b": one, "c": both}, both, nil, both, nil, []string{"c"}, 0},
-		{"two drain, and no node serves both", []api.Peer{b, c}, map[string][]steering.VIP{"b": one, "c": {mail}}, both, nil, one, nil, []string{"b"}, 1},
-		{"a drained node takes nothing", []api.Peer{peer("b", func(p *api.Peer) { p.Weight = 0 }), c}, nil, one, nil, one, nil, []string{"c"}, 0},
-		{"nor who is dead", []api.Peer{peer("b", func(p *api.Peer) { p.State = api.PeerDead }), c}, nil, one, nil, one, nil, []string{"c"}, 0},
+		{"two drain, and one node serves both", []api.Peer{b, c}, map[string][]steering.VIP{"b": one, "c": both},
+			both, nil, both, nil, []string{"c"}, 0},
+		{"two drain, and no node serves both", []api.Peer{b, c}, map[string][]steering.VIP{"b": one, "c": {mail}},
+			both, nil, one, nil, []string{"b"}, 1},
+		{"a drained node takes nothing", []api.Peer{peer("b", func(p *api.Peer) { p.Weight = 0 }), c},
+			nil, one, nil, one, nil, []string{"c"}, 0},
+		{"nor who is dead", []api.Peer{peer("b", func(p *api.Peer) { p.State = api.PeerDead }), c},
+			nil, one, nil, one, nil, []string{"c"}, 0},
 		{"nor this node", []api.Peer{peer("a", func(p *api.Peer) { p.Self = true })}, nil, one, nil, nil, nil, nil, 1},
 		{"it drained recently", []api.Peer{b, c}, nil, nil, one, nil, one, []string{"b", "c"}, 0},
 		{"it drained recently, and drains again", []api.Peer{b, c}, nil, one, one, one, nil, []string{"b", "c"}, 0},
 	} {
 		s := steering.Steering{VIPs: both}
 		notes := MarkVIPs(Observed{Peers: x.peers, Served: x.served, RecentlyWithdrawn: x.was}, x.withdrawn, &s)
-		if !slices.Equal(s.Withdrawn, x.away) || !slices.Equal(s.RecentlyWithdrawn, x.wasAway) || !slices.Equal(s.FailoverTo, x.to) || len(notes) != x.notes {
+		if !slices.Equal(s.Withdrawn, x.away) || !slices.Equal(s.RecentlyWithdrawn, x.wasAway) ||
+			!slices.Equal(s.FailoverTo, x.to) || len(notes) != x.notes {
 			t.Errorf("%s: away %v, was away %v, to %v, %q", x.sentence, s.Withdrawn, s.RecentlyWithdrawn, s.FailoverTo, notes)
 		}
 	}
@@ -144,14 +154,18 @@ func TestFragmentsAreAcceptedWhereConfigured(t *testing.T) {
 		t.Fatal(err)
 	}
 	s, _ := planSteering(Observed{Config: c}, nil)
-	if want := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::1")}; !slices.Equal(s.Fragments, want) || s.ForwardLimit != 77 {
+	if want := []netip.Addr{netip.MustParseAddr("192.0.2.10"), netip.MustParseAddr("2001:db8::1")}; !slices.Equal(s.Fragments, want) ||
+		s.ForwardLimit != 77 {
 		t.Errorf("fragments to %v, %d misses; want %v, 77", s.Fragments, s.ForwardLimit, want)
 	}
 }
 
 func TestMembersUnknownToGossipAreFailoverOwners(t *testing.T) {
 	self := steering.Member{Name: "a", Weight: 1}
-	f := Observed{Peers: []api.Peer{{Member: self, Self: true}}, Epochs: []steering.Epoch{{Members: []steering.Member{self, {Name: "b", Weight: 1}, {Name: "drained"}}}}}
+	f := Observed{
+		Peers:  []api.Peer{{Member: self, Self: true}},
+		Epochs: []steering.Epoch{{Members: []steering.Member{self, {Name: "b", Weight: 1}, {Name: "drained"}}}},
+	}
 	if got := failoverNodes(f, web); !slices.Equal(got, []string{"b"}) {
 		t.Errorf("the failover owners are %v, want b", got)
 	}
@@ -185,12 +199,19 @@ services: { dns: { bind: "192.0.2.53:53", protocol: udp, forward: ipip, pool: a 
 		{"no worker", func(f *Observed) { f.Sockets = nil }, "[]"},
 		{"a drain", func(f *Observed) { f.Overrides.DrainSince = time.Unix(1, 0) }, "[]"},
 		{"services need XDP", func(f *Observed) { f.Fastpath = "off" }, "[192.0.2.10 192.0.2.11]"},
-		{"one interface of two has it", func(f *Observed) { f.Fastpath, f.PartlyAttached = "off", true }, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
+		{"one interface of two has it", func(f *Observed) { f.Fastpath, f.PartlyAttached = "off", true },
+			"[192.0.2.10 192.0.2.11 192.0.2.53]"},
 		{"a withdrawn node", func(f *Observed) { f.Withdrawal.Withdrawn = true }, "[]"},
-		{"no other node has a VIP", func(f *Observed) { f.Withdrawal = Withdrawal{true, 0, []netip.Addr{mail.Addr}, false} }, "[192.0.2.11]"},
+		{"no other node has a VIP", func(f *Observed) {
+			f.Withdrawal = Withdrawal{true, 0, []netip.Addr{mail.Addr}, false}
+		}, "[192.0.2.11]"},
 		{"lbd stops", func(f *Observed) { f.Leaving = true }, "[]"},
-		{"one of two listeners of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"web": {}} }, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
-		{"the only listener of an address drains", func(f *Observed) { f.Overrides.Listeners = map[string]time.Time{"mail": {}} }, "[192.0.2.10 192.0.2.53]"},
+		{"one of two listeners of an address drains", func(f *Observed) {
+			f.Overrides.Listeners = map[string]time.Time{"web": {}}
+		}, "[192.0.2.10 192.0.2.11 192.0.2.53]"},
+		{"the only listener of an address drains", func(f *Observed) {
+			f.Overrides.Listeners = map[string]time.Time{"mail": {}}
+		}, "[192.0.2.10 192.0.2.53]"},
 	} {
 		f := Observed{Config: c, Sockets: serving, Fastpath: "native", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.11")}}
 		x.change(&f)
@@ -201,7 +222,8 @@ services: { dns: { bind: "192.0.2.53:53", protocol: udp, forward: ipip, pool: a 
 }
 
 func TestAWithdrawnNodeHasNoWeightAndMayKeepItsConnections(t *testing.T) {
-	c, err := config.Parse([]byte(`{ listeners: { web: { bind: "192.0.2.10:80" } }, routes: [{ respond: { body: a } }] }`), config.Options{})
+	c, err := config.Parse([]byte(`{ listeners: { web: { bind: "192.0.2.10:80" } }, routes: [{ respond: { body: a } }] }`),
+		config.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

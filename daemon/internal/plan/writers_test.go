@@ -63,7 +63,9 @@ func TestOnlyAStartingNodeAwaitsTheResultsThatItsPoolsNeed(t *testing.T) {
 		}
 		for _, starting := range []bool{true, false} {
 			d := Derive(Observed{Config: c, Starting: starting, Sockets: []steering.SteeredBind{{Live: []bool{true}}},
-				Health: map[lb.BackendID]lb.Health{{Pool: "db", Address: "10.0.0.1:1"}: test.a, {Pool: "db", Address: "10.0.0.2:1"}: test.b}})
+				Health: map[lb.BackendID]lb.Health{
+					{Pool: "db", Address: "10.0.0.1:1"}: test.a, {Pool: "db", Address: "10.0.0.2:1"}: test.b,
+				}})
 			if want := starting && test.awaits; d.Ready == want || d.AwaitsChecks != want {
 				t.Errorf("%+v, starting %v: ready %v", test, starting, d.Ready)
 			}

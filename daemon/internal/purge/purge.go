@@ -210,8 +210,12 @@ func (p *Purger) Samples() []stats.Sample {
 	var all []stats.Sample
 	for c, count := range p.counts {
 		all = append(all,
-			stats.Sample{Name: "lbd_cache_purges_total", Value: float64(count.purges), Labels: []string{"scope", c.scope, "result", c.result}},
-			stats.Sample{Name: "lbd_cache_purge_seconds_total", Value: count.took.Seconds(), Labels: []string{"scope", c.scope, "result", c.result}})
+			stats.Sample{
+				Name: "lbd_cache_purges_total", Value: float64(count.purges), Labels: []string{"scope", c.scope, "result", c.result},
+			},
+			stats.Sample{
+				Name: "lbd_cache_purge_seconds_total", Value: count.took.Seconds(), Labels: []string{"scope", c.scope, "result", c.result},
+			})
 	}
 	return all
 }
@@ -240,7 +244,10 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 			continue
 		}
 		report := reports[peer.Name]
-		result := api.NodeResult{Node: peer.Name, State: api.PurgeLate, Detail: "no response yet; the node removes the responses as soon as it receives the purge"}
+		result := api.NodeResult{
+			Node: peer.Name, State: api.PurgeLate,
+			Detail: "no response yet; the node removes the responses as soon as it receives the purge",
+		}
 		switch done := report.Done[p.opts.Node]; {
 		case done.Log == mark.Log && done.Number >= mark.Number:
 			result.State, result.Detail = api.PurgeDone, ""

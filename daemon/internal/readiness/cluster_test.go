@@ -87,14 +87,17 @@ func (p *pair) start(t *testing.T, name, dir string) (c *Controller, stop func()
 	h := host{p, p.network.Member(name), name}
 	view := View{
 		VIPs: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Members: []steering.Member{{Name: "a", Weight: 1}, {Name: "b", Weight: 1}},
-		Config: &config.Config{Pools: []*config.Pool{{Name: "app", Check: &config.Check{}, Backends: []*config.Backend{{Address: "10.0.0.21:80", Weight: 1}}}}},
+		Config: &config.Config{
+			Pools: []*config.Pool{{Name: "app", Check: &config.Check{}, Backends: []*config.Backend{{Address: "10.0.0.21:80", Weight: 1}}}},
+		},
 	}
 	p.mu.Lock()
 	p.random = rand.New(rand.NewPCG(1, 2))
 	defer p.mu.Unlock()
 	traffic := NewTraffic(h.take, func() {})
 	c = New(Options{
-		Node: name, Cluster: h, Health: h, Network: h, View: func() View { return h.withWorkers(view) }, Down: func() []netip.Addr { return nil },
+		Node: name, Cluster: h, Health: h, Network: h, View: func() View { return h.withWorkers(view) },
+		Down:    func() []netip.Addr { return nil },
 		Traffic: traffic, Note: h.note, Changed: func() {}, Marker: filepath.Join(dir, name), Log: slog.New(slog.DiscardHandler),
 	})
 	if p.states == nil {

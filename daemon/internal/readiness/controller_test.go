@@ -53,8 +53,10 @@ func TestOnlyBackendsThatGetRequestsAreMeasured(t *testing.T) {
 	p.Backends[6].Backup = true
 	id := func(i int) lb.BackendID { return p.Backends[i].ID("app") }
 	v, unused := View{
-		Config:    &config.Config{Pools: []*config.Pool{p}, Services: []*config.Service{{Name: "dns", Pool: "app"}}},
-		Overrides: map[lb.BackendID]state.Admin{id(1): {Drain: true}, id(2): {Disable: true}, id(4): {Weight: new(0)}, id(5): {Weight: new(2)}},
+		Config: &config.Config{Pools: []*config.Pool{p}, Services: []*config.Service{{Name: "dns", Pool: "app"}}},
+		Overrides: map[lb.BackendID]state.Admin{
+			id(1): {Drain: true}, id(2): {Disable: true}, id(4): {Weight: new(0)}, id(5): {Weight: new(2)},
+		},
 	}.inUse()
 	if got := v.Config.Pools[0].Backends; !slices.Equal(got, []*config.Backend{p.Backends[0], p.Backends[5]}) || len(p.Backends) != 7 {
 		t.Errorf("%d of %d backends are left", len(got), len(p.Backends))
@@ -92,7 +94,9 @@ func TestANodeThatAloneLacksANameOfAFirstPoolWithdraws(t *testing.T) {
 	const primary = "10.0.0.21:80"
 	backup, named := &config.Backend{Address: "10.0.0.22:80", Backup: true}, &config.Backend{Address: primary, Name: "db1:80"}
 	results := func(resolves bool, up string, now time.Time) map[Check]result {
-		p := &config.Pool{Name: "db", Balance: "first", Check: &config.Check{}, Names: []string{named.Name}, Backends: []*config.Backend{backup}}
+		p := &config.Pool{
+			Name: "db", Balance: "first", Check: &config.Check{}, Names: []string{named.Name}, Backends: []*config.Backend{backup},
+		}
 		if resolves {
 			p.Backends = append(p.Backends, named)
 		}

@@ -177,7 +177,9 @@ func (all reports) suspects() []string {
 			ranks[name]++
 		}
 	}
-	names := slices.SortedFunc(maps.Keys(ranks), func(a, b string) int { return cmp.Or(cmp.Compare(ranks[b], ranks[a]), cmp.Compare(a, b)) })
+	names := slices.SortedFunc(maps.Keys(ranks), func(a, b string) int {
+		return cmp.Or(cmp.Compare(ranks[b], ranks[a]), cmp.Compare(a, b))
+	})
 	return names[:min(len(names), all.maxSuspects())]
 }
 

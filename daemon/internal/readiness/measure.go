@@ -71,14 +71,18 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.results[workersCheck] = result{failed: v.Stalled, doubtful: !v.Accepting, passed: now, settle: workersSettle}
 	m.results[linkCheck] = result{failed: s.fault != "", indirect: s.silent, detail: s.fault, passed: s.passed, settle: linkSettle}
 	for name, r := range s.paths { // separate results, so that a path broken on all nodes cannot hide another fault
-		m.results[pathCheck+Check(name)] = result{failed: r.fault != "", indirect: r.silent, detail: r.fault, passed: r.passed, settle: linkSettle}
+		m.results[pathCheck+Check(name)] = result{
+			failed: r.fault != "", indirect: r.silent, detail: r.fault, passed: r.passed, settle: linkSettle,
+		}
 	}
 	for vip, routed := range s.routed {
 		c := route4Check
 		if vip.Is6() {
 			c = route6Check
 		}
-		m.results[c] = result{failed: !routed, detail: fmt.Sprintf("packets from %s have no default route", vip), passed: now, settle: linkSettle}
+		m.results[c] = result{
+			failed: !routed, detail: fmt.Sprintf("packets from %s have no default route", vip), passed: now, settle: linkSettle,
+		}
 	}
 	if v.Attached || v.Detached != "" {
 		m.results[xdpCheck] = result{failed: !v.Attached, detail: v.Detached, passed: now}

@@ -187,7 +187,9 @@ func (m *model) settled() error {
 	if len(candidates) > 0 && len(serving) == 0 {
 		return errors.New("all nodes have withdrawn")
 	}
-	suspects := slices.DeleteFunc(slices.Clone(candidates), func(n *modelNode) bool { return !n.state.Withdrawn || n.unlinked || n.detached })
+	suspects := slices.DeleteFunc(slices.Clone(candidates), func(n *modelNode) bool {
+		return !n.state.Withdrawn || n.unlinked || n.detached
+	})
 	if len(suspects) > max(1, len(candidates)/3) {
 		return fmt.Errorf("%d of %d nodes are withdrawn on indirect evidence", len(suspects), len(candidates))
 	}
@@ -305,7 +307,8 @@ func TestAClusterWithBrokenNodesMatchesTheModel(t *testing.T) {
 func TestTheModelFindsPlantedFaults(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for p, scenario := range map[planted]func(*model) error{
-		{staleSuccess: true}: commonFaults, {staleFailure: true}: commonFaults, {ignoresLocalOnly: true}: anyFaults, {trustsProbes: true}: anyFaults,
+		{staleSuccess: true}: commonFaults, {staleFailure: true}: commonFaults, {ignoresLocalOnly: true}: anyFaults,
+		{trustsProbes: true}: anyFaults,
 	} {
 		if explore(p, 100, scenario) == nil {
 			t.Errorf("%+v is not found", p)

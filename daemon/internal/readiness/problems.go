@@ -18,7 +18,8 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 		names = append([]string{t.self}, names...)
 	}
 	for _, name := range names {
-		text, do := "no other node confirms a fault now", "wait: the node returns after 5 s without a fault, or after up to 80 s if the fault has recurred"
+		text, do := "no other node confirms a fault now", "wait: the node returns after 5 s without a fault, "+
+			"or after up to 80 s if the fault has recurred"
 		r := all[name]
 		if _, lasts := r.Faults[r.Suspicion]; lasts {
 			text, do = all.explain(name, append([]Check{r.Suspicion}, out[name]...))
@@ -36,7 +37,10 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 	own := all[t.self]
 	if _, fails := own.Faults[linkCheck]; fails && !s.Withdrawn {
 		text, do := all.explain(t.self, []Check{linkCheck})
-		problems = append(problems, api.Problem{Subject: "node " + t.self, Text: text + "; it stays in service, because too few other nodes could take over", Do: do})
+		problems = append(problems,
+			api.Problem{
+				Subject: "node " + t.self, Text: text + "; it stays in service, because too few other nodes could take over", Do: do,
+			})
 	}
 	if names := all.unreachableFrom(t.self); s.LocalOnly && !s.Withdrawn && names != nil {
 		problems = append(problems, api.Problem{Subject: "tunnel", Do: tunnelFix,
@@ -49,7 +53,8 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 func (all reports) explain(name string, causes []Check) (text, do string) {
 	detail := all[name].Faults[causes[0]]
 	if causes[0].severity() == lostLink {
-		return "it cannot reply to clients, because " + detail, "check the cable, the switch port, its VLAN and the address (ip -br address; ip neigh)"
+		return "it cannot reply to clients, because " +
+			detail, "check the cable, the switch port, its VLAN and the address (ip -br address; ip neigh)"
 	}
 	if _, is := causes[0].pool(nameCheck); is {
 		return "it has no address for " + detail + ", and other nodes have one", "compare /etc/hosts and /etc/resolv.conf of the nodes"
@@ -61,7 +66,8 @@ func (all reports) explain(name string, causes []Check) (text, do string) {
 	case route4Check, route6Check:
 		return "it cannot reply to clients, because " + detail, "add a default route, as other nodes have one (ip route; ip -6 route)"
 	case workersCheck:
-		return "its workers accept no connections, although other nodes' workers do", "run `lbctl events` on that node, and check its CPU time and memory"
+		return "its workers accept no connections, although other nodes' workers do",
+			"run `lbctl events` on that node, and check its CPU time and memory"
 	case configCheck:
 		return detail, "`lbctl status` on that node shows the cause; the node returns when it has the configuration"
 	case xdpCheck:

@@ -127,7 +127,9 @@ func TestAWithdrawnNodeKeepsTheVIPsThatOnlyItHas(t *testing.T) {
 	now := time.Now()
 	_, s, _ := newTracker("a", false, now).step(input{
 		vips: []netip.Addr{shared, sole}, results: map[Check]result{modelPool: {failed: true}},
-		peers: map[string]peer{"b": {weighted: true, report: report{VIPs: []netip.Addr{shared}, Confirms: map[string][]Check{"a": {modelPool}}}}},
+		peers: map[string]peer{
+			"b": {weighted: true, report: report{VIPs: []netip.Addr{shared}, Confirms: map[string][]Check{"a": {modelPool}}}},
+		},
 	}, now)
 	if !s.Withdrawn || !slices.Equal(s.Kept, []netip.Addr{sole}) || !strings.Contains(s.Problems[0].Text, "no backend of the pool app") {
 		t.Errorf("%+v", s)
@@ -163,7 +165,9 @@ func TestAnExcludedNodeWithdrawsWithoutAConfirmation(t *testing.T) {
 func TestAWithdrawnNodeAnnouncesItsVIPsIfNoOtherSupervisorRuns(t *testing.T) {
 	now, vips := time.Now(), []netip.Addr{netip.MustParseAddr("192.0.2.10")}
 	for _, c := range []struct{ excluded, supervised bool }{{false, false}, {true, false}, {true, true}} {
-		in := input{excluded: c.excluded, vips: vips, peers: map[string]peer{"b": {weighted: true, unresponsive: true, supervised: c.supervised}}}
+		in := input{
+			excluded: c.excluded, vips: vips, peers: map[string]peer{"b": {weighted: true, unresponsive: true, supervised: c.supervised}},
+		}
 		if _, s, _ := newTracker("a", true, now).step(in, now); !s.Withdrawn || slices.Equal(s.Kept, vips) == c.supervised {
 			t.Errorf("%+v: %+v", c, s)
 		}

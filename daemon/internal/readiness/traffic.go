@@ -100,7 +100,10 @@ type trafficResults struct {
 // NewTraffic returns a Traffic. take must return the counts since its previous call. If its argument pending is false,
 // it may omit handshakes as long as no SYN arrives. changed is called after each change of State.
 func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
-	t := &Traffic{take: take, changed: changed, hurries: make(chan struct{}, 1), hurriedReading: make(chan struct{}, 1), history: map[Check]intervals{}}
+	t := &Traffic{
+		take: take, changed: changed, hurries: make(chan struct{}, 1), hurriedReading: make(chan struct{}, 1),
+		history: map[Check]intervals{},
+	}
 	t.latest.Store(&trafficResults{})
 	return t
 }

@@ -61,7 +61,8 @@ func (h host) take(bool) Counts {
 	if l.stranger {
 		quiet = steering.Handshakes{Flows: 0xfff, SYNs: 12, Completed: map[string]uint64{"a": 12}[h.name]}
 	}
-	return Counts{map[netip.AddrPort]steering.Handshakes{web: clients, netip.AddrPortFrom(web.Addr(), 80): quiet}, map[string]PoolCounts{"app": pool}}
+	return Counts{map[netip.AddrPort]steering.Handshakes{web: clients, netip.AddrPortFrom(web.Addr(), 80): quiet},
+		map[string]PoolCounts{"app": pool}}
 }
 
 func (p *pair) runWith(l load, d time.Duration) []string {
@@ -88,12 +89,14 @@ func TestANodeThatAloneCompletesNoHandshakeWithdraws(t *testing.T) {
 			{"no fault", load{clients: 1}, 10 * time.Second, nil, ""},
 			{"a common fault", load{clients: 1, broken: []string{"a", "b"}}, time.Minute, nil, "receives SYNs on this node"},
 			{"its end", load{clients: 1}, 10 * time.Second, nil, ""},
-			{"a fault of b", load{clients: 1, broken: []string{"b"}}, 8 * time.Second, []string{"node.withdrawn b"}, "completes no handshake at " + web.String()},
+			{"a fault of b", load{clients: 1, broken: []string{"b"}}, 8 * time.Second, []string{"node.withdrawn b"},
+				"completes no handshake at " + web.String()},
 			{"failed trials", load{clients: 1, broken: []string{"b"}}, 5 * time.Minute, nil, "when a trial connection succeeds"},
 			{"a site without clients", load{}, 2 * time.Minute, []string{"node.returned b"}, ""},
 		} {
 			got, problems := p.runWith(c.load, c.time), a.State().Problems
-			if !slices.Equal(got, c.events) || (problems == nil) != (c.problem == "") || problems != nil && !strings.Contains(problems[0].Text, c.problem) {
+			if !slices.Equal(got, c.events) || (problems == nil) != (c.problem == "") ||
+				problems != nil && !strings.Contains(problems[0].Text, c.problem) {
 				t.Errorf("%s: events %q, problems %+v", c.sentence, got, problems)
 			}
 		}
@@ -123,7 +126,8 @@ func TestABrokenNodeFailsOnlyAFewTrialConnectionsUntilItsRepair(t *testing.T) {
 
 func TestABusyNodeThatLosesItsPoolWithdrawsWithinTwoSeconds(t *testing.T) {
 	withPair(t, func(p *pair) {
-		if got := p.runWith(load{clients: 1, cutOff: []string{"b"}}, 2*time.Second+time.Millisecond); !slices.Equal(got, []string{"node.withdrawn b"}) {
+		if got := p.runWith(load{clients: 1, cutOff: []string{"b"}}, 2*time.Second+
+			time.Millisecond); !slices.Equal(got, []string{"node.withdrawn b"}) {
 			t.Errorf("events %q", got)
 		}
 	})
@@ -133,7 +137,8 @@ func TestABusyNodeThatLosesItsPoolWithdrawsWithinTwoSeconds(t *testing.T) {
 func TestAShortOutageOfAPoolWithdrawsNoNode(t *testing.T) {
 	for outage := time.Second; outage < 4*time.Second; outage += 300 * time.Millisecond {
 		withPair(t, func(p *pair) {
-			got := slices.Concat(p.runWith(load{clients: 1}, 10*time.Second), p.runWith(load{clients: 1, cutOff: []string{"a", "b"}}, outage),
+			got := slices.Concat(p.runWith(load{clients: 1}, 10*time.Second),
+				p.runWith(load{clients: 1, cutOff: []string{"a", "b"}}, outage),
 				p.runWith(load{clients: 1, cutOff: []string{"b"}}, 2*time.Second), p.runWith(load{clients: 1}, 10*time.Second))
 			if len(got) > 0 {
 				t.Errorf("after an outage of %v: events %q", outage, got)
@@ -195,11 +200,16 @@ func TestAFaultNeedsManyFlowsAndAPeerWithoutAFlood(t *testing.T) {
 		a, b     steering.Handshakes // in each interval
 		confirms bool
 	}{
-		{"a real fault", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 9}, steering.Handshakes{Flows: many, SYNs: 10}, true},
-		{"a flood of few flows", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 10}, steering.Handshakes{Flows: 0b111, SYNs: 1e6}, false},
-		{"a flood at both, and clients by chance only at a", steering.Handshakes{Flows: math.MaxUint64, SYNs: 1e6, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6}, false},
-		{"a flood at b, which still serves", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6, Completed: 1}, false},
-		{"a scan, and one flow that connects to a again and again", steering.Handshakes{Flows: 0b111, SYNs: 10, Completed: 8}, steering.Handshakes{Flows: many, SYNs: 10}, false},
+		{"a real fault", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 9},
+			steering.Handshakes{Flows: many, SYNs: 10}, true},
+		{"a flood of few flows", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 10},
+			steering.Handshakes{Flows: 0b111, SYNs: 1e6}, false},
+		{"a flood at both, and clients by chance only at a",
+			steering.Handshakes{Flows: math.MaxUint64, SYNs: 1e6, Completed: 10}, steering.Handshakes{Flows: many, SYNs: 1e6}, false},
+		{"a flood at b, which still serves", steering.Handshakes{Flows: math.MaxUint64, SYNs: 10, Completed: 10},
+			steering.Handshakes{Flows: many, SYNs: 1e6, Completed: 1}, false},
+		{"a scan, and one flow that connects to a again and again",
+			steering.Handshakes{Flows: 0b111, SYNs: 10, Completed: 8}, steering.Handshakes{Flows: many, SYNs: 10}, false},
 		{"clients on the host a", steering.Handshakes{Completed: 10}, steering.Handshakes{Flows: many, SYNs: 10}, false},
 	} {
 		resultOf := func(counts steering.Handshakes) result {

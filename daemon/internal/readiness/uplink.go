@@ -236,7 +236,8 @@ func (p *Prober) defaultRoutes(vrf int, vips []netip.Addr) (hops []hop) {
 // unlinkedHops returns the next hops of a multipath route that have lost their link but still get a share of the flows.
 // The kernel keeps using such hops unless ignore_routes_with_linkdown is set.
 func (p *Prober) unlinkedHops(vrf int, to, from netip.Addr) (hops []hop) {
-	routes, _ := p.kernel.RouteGetWithOptions(to.AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice(), OifIndex: vrf, FIBMatch: true})
+	routes, _ := p.kernel.RouteGetWithOptions(to.AsSlice(),
+		&netlink.RouteGetOptions{SrcAddr: from.AsSlice(), OifIndex: vrf, FIBMatch: true})
 	for _, r := range routes { // empty after an error
 		for _, next := range r.MultiPath {
 			if next.Flags&(unix.RTNH_F_LINKDOWN|unix.RTNH_F_DEAD) != unix.RTNH_F_LINKDOWN {
@@ -350,7 +351,8 @@ func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr
 		known := p.neighbours(link, resolved)
 		return slices.DeleteFunc(slices.Concat(probeTargets, known), func(a netip.Addr) bool {
 			source := sourceFor(a, own)
-			return a.IsLinkLocalUnicast() || !source.Contains(a) || slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Addr() == a })
+			return a.IsLinkLocalUnicast() || !source.Contains(a) ||
+				slices.ContainsFunc(own, func(n netip.Prefix) bool { return n.Addr() == a })
 		}), own
 	})
 	p.status.probeTargets = append(p.status.probeTargets, g.probeTargets()...)

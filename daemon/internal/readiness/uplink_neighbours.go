@@ -289,6 +289,7 @@ func (p *probes) send(link netlink.Link, to netip.Addr, mac [6]byte, own []netip
 	request := []byte{0, 1, 8, 0, 6, 4, 0, 1} // Ethernet, IPv4, their sizes, operation
 	receiver := &unix.SockaddrLinklayer{Ifindex: l.Index, Protocol: netdev.NetworkOrder(unix.ETH_P_ARP), Halen: uint8(len(mac))}
 	copy(receiver.Addr[:], mac[:])
-	_ = unix.Sendto(p.arp, slices.Concat(request, l.HardwareAddr, source.Addr().AsSlice(), make([]byte, len(mac)), to.AsSlice()), 0, receiver)
+	_ = unix.Sendto(p.arp,
+		slices.Concat(request, l.HardwareAddr, source.Addr().AsSlice(), make([]byte, len(mac)), to.AsSlice()), 0, receiver)
 	return p.arp >= 0
 }

@@ -106,7 +106,8 @@ func connect(t *testing.T, to net.Addr) (*client, error) {
 	t.Cleanup(func() { transport.Close() })
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	c.conn, err = transport.Dial(ctx, to, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"echo"}}, &quic.Config{MaxIdleTimeout: time.Minute})
+	c.conn, err = transport.Dial(ctx, to, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"echo"}},
+		&quic.Config{MaxIdleTimeout: time.Minute})
 	if err != nil {
 		return nil, fmt.Errorf("handshake: %w", err)
 	}

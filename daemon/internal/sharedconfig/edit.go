@@ -125,7 +125,8 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 		return nil
 	case q.Adopts && !q.DryRun:
 		return r.createForAdoption(ctx)
-	case !q.Adopts && !r.opts.Local().Revision.IsZero() && seesMajority(r.opts.Peers(), r.opts.Seeds) && within(ctx, 3*createAfter, r.hasStore):
+	case !q.Adopts && !r.opts.Local().Revision.IsZero() && seesMajority(r.opts.Peers(), r.opts.Seeds) &&
+		within(ctx, 3*createAfter, r.hasStore):
 		return nil // Run has created it, on this node or another
 	case !q.Adopts && r.opts.Local().Revision.IsZero():
 		return r.awaitStore(ctx)
@@ -413,7 +414,8 @@ func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	if a.ticket != "" {
 		more = append(more, clientv3.OpDelete(a.ticket))
 	}
-	a.err = a.r.write(context.WithoutCancel(ctx), a.view, Document{Entry{Revision: a.Next, By: q.By, Action: q.Action}, text}, a.Files, more...)
+	a.err = a.r.write(context.WithoutCancel(ctx), a.view,
+		Document{Entry{Revision: a.Next, By: q.By, Action: q.Action}, text}, a.Files, more...)
 	return a.err
 }
 

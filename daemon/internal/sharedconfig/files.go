@@ -33,7 +33,8 @@ func (r *Replica) Files(ctx context.Context, e Entry) (*sharedfiles.Set, error) 
 	}
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), textTime)
 	defer cancel()
-	res, err := c.Txn(ctx).Then(clientv3.OpGet(r.keys.fileKey(e.Files)), clientv3.OpGet(r.keys.files(e.Files), clientv3.WithPrefix())).Commit()
+	res, err := c.Txn(ctx).Then(clientv3.OpGet(r.keys.fileKey(e.Files)),
+		clientv3.OpGet(r.keys.files(e.Files), clientv3.WithPrefix())).Commit()
 	if err != nil {
 		return nil, noQuorum(err)
 	}

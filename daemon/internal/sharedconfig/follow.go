@@ -217,7 +217,9 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
 		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")
 	}
-	d := Document{Entry{Revision: own.Revision, By: "lbd", Action: "take over the configuration of " + f.opts.Node, Offered: true}, own.Text}
+	d := Document{Entry{
+		Revision: own.Revision, By: "lbd", Action: "take over the configuration of " + f.opts.Node, Offered: true,
+	}, own.Text}
 	if d.Incarnation == 0 {
 		d.Generation = state.Generation{Counter: max(d.Generation.Counter, v.head.Generation.Counter+1), Node: d.Inherited.Node}
 		d.Origin = cmp.Or(d.Origin, v.nextOrigin()) // keep the origin from an earlier store, if any

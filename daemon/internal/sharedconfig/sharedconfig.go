@@ -183,7 +183,8 @@ var (
 	ErrNotKept  = errors.New("the history no longer has the content of this revision")
 
 	ErrUnrelated = errors.New("the node has the configuration of another cluster; " +
-		"save it with `lbctl config show`, then run `lbctl config release --discard` and `lbctl config adopt` on that node to use the store's configuration")
+		"save it with `lbctl config show`, then run `lbctl config release --discard` and `lbctl config adopt` on that node " +
+		"to use the store's configuration")
 )
 
 // UnknownError reports that the store did not respond to a commit, which may still take effect.

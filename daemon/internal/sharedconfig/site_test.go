@@ -128,7 +128,8 @@ func (m *member) apply(_ context.Context, d Document) error {
 func (m *member) peers() (all []Peer) {
 	for _, p := range m.site.nodes {
 		if p != m {
-			all = append(all, Peer{Name: p.opts.Node, Alive: !p.dead.Load(), Holds: !p.runs().Revision.IsZero(), UsesOtherStore: p.apart.Load()})
+			all = append(all,
+				Peer{Name: p.opts.Node, Alive: !p.dead.Load(), Holds: !p.runs().Revision.IsZero(), UsesOtherStore: p.apart.Load()})
 			if s := p.State(); !s.Compared || s.Err != nil {
 				all[len(all)-1].Runs = p.runs().Revision
 			}

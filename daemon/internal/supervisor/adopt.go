@@ -161,7 +161,8 @@ func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, er
 		switch {
 		case err == nil || errors.Is(err, errForeign) && !recordsOurProtocol(path):
 			return w, err
-		case errors.Is(err, errForeign), errors.Is(err, control.ErrInvalid), errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, os.ErrNotExist):
+		case errors.Is(err, errForeign), errors.Is(err, control.ErrInvalid), errors.Is(err, syscall.ECONNREFUSED),
+			errors.Is(err, os.ErrNotExist):
 			return w, sv.killUnusable(path, err)
 		case bounded.Err() != nil && ctx.Err() == nil:
 			return w, sv.killUnusable(path, errors.New("it does not respond"))
@@ -179,7 +180,10 @@ func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, er
 }
 
 func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, error) {
-	w := &worker{socket: path, adopted: true, exited: make(chan struct{}), handled: make(chan struct{}), stateChanged: make(chan struct{}, 1), phase: ready}
+	w := &worker{
+		socket: path, adopted: true, exited: make(chan struct{}), handled: make(chan struct{}),
+		stateChanged: make(chan struct{}, 1), phase: ready,
+	}
 	c, h, err := sv.connect(ctx, w)
 	if err != nil {
 		return foundWorker{}, err

@@ -106,7 +106,8 @@ func TestWorkersGetTheDisksOfTheCacheAfterRestartsAndUpgrades(t *testing.T) {
 	needRoot(t)
 	dir := shortDir(t)
 	file := filepath.Join(dir, "disk")
-	document := "cache: { memory: 64MiB, disk: [ { file: /nowhere/disk, size: 256MiB }, { file: " + file + ", size: 256MiB } ] }\n" + documentOn(porttest.Free(t))
+	document := "cache: { memory: 64MiB, disk: [ { file: /nowhere/disk, size: 256MiB }, { file: " + file +
+		", size: 256MiB } ] }\n" + documentOn(porttest.Free(t))
 	s := startSupervisor(t, dir, document)
 	before := pids(s.report(t, bothReady).Workers)
 	s.cmd.Process.Kill()
@@ -195,7 +196,8 @@ func TestADiskThatWasOutOfUseDuringTheLastPurgeBeginsEmpty(t *testing.T) {
 	for i, run := range []struct {
 		purges []string
 		kept   bool
-	}{{nil, false}, {[]string{"recorded"}, true}, {[]string{"unrecorded"}, false}, {nil, true}, {[]string{"unrecorded", "recorded"}, true}} {
+	}{{nil, false}, {[]string{"recorded"}, true}, {[]string{"unrecorded"}, false}, {nil, true},
+		{[]string{"unrecorded", "recorded"}, true}} {
 		if _, err := f.WriteAt([]byte("data"), 0); err != nil {
 			t.Fatal(err)
 		}

@@ -59,7 +59,8 @@ func (w *worker) closeFlight() {
 // crashOutput returns what the Go runtime wrote about a crash, or "". Call it after the process has exited.
 func (w *worker) crashOutput() string {
 	first := -1
-	for _, begin := range []string{"panic: ", "fatal error: ", "SIGABRT: ", "SIGQUIT: ", "SIGSEGV: ", "SIGBUS: ", "unexpected fault address "} {
+	for _, begin := range []string{"panic: ", "fatal error: ", "SIGABRT: ", "SIGQUIT: ", "SIGSEGV: ",
+		"SIGBUS: ", "unexpected fault address "} {
 		if at := strings.Index(w.startOutput, begin); at >= 0 && (first < 0 || at < first) {
 			first = at
 		}

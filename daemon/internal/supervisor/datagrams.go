@@ -148,12 +148,14 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 	var err error
 	b.steering, err = reuseport.Open(descriptors)
 	if err != nil && descriptors != nil {
-		sv.options.Log.Warn("HTTP/3 connections of old workers may end, because this lbd cannot steer their packets", "bind", name, "err", err)
+		sv.options.Log.Warn("HTTP/3 connections of old workers may end, because this lbd cannot steer their packets",
+			"bind", name, "err", err)
 		b.steering, err = reuseport.Open(nil)
 	}
 	if err != nil {
 		b.steering = nil
-		sv.options.Log.Info("workers forward HTTP/3 packets to each other, because lbd cannot load the BPF program that steers them", "bind", name, "err", err)
+		sv.options.Log.Info("workers forward HTTP/3 packets to each other, because lbd cannot load the BPF program that steers them",
+			"bind", name, "err", err)
 	} else {
 		b.live = b.steering.Live()
 	}
@@ -162,7 +164,9 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 
 // openDatagrams opens one worker's sockets for an address, replacing any that it already has.
 func (sv *Supervisor) openDatagrams(w *worker, b *datagramBind, listener string, ids proxy.ConnectionIDs) error {
-	r := control.DatagramRequest{DatagramSockets: control.DatagramSockets{Bind: b.name, Listener: listener, Node: ids.Node}, Secret: ids.Secret}
+	r := control.DatagramRequest{
+		DatagramSockets: control.DatagramSockets{Bind: b.name, Listener: listener, Node: ids.Node}, Secret: ids.Secret,
+	}
 	var fds []int
 	defer func() { control.CloseAll(fds) }()
 	for range min(w.set.threads, control.MaxFDs-2) {
@@ -249,7 +253,8 @@ func (sv *Supervisor) closeDatagrams(w *worker, want []*config.Listener) error {
 		if s.Listener == "" || slices.ContainsFunc(want, func(l *config.Listener) bool { return l.Bind == name }) {
 			continue
 		}
-		_, err := w.conn.Quick(sv.ctx, control.OpDatagrams, control.DatagramRequest{DatagramSockets: control.DatagramSockets{Bind: name}}, nil, nil)
+		_, err := w.conn.Quick(sv.ctx, control.OpDatagrams,
+			control.DatagramRequest{DatagramSockets: control.DatagramSockets{Bind: name}}, nil, nil)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("close the UDP sockets of worker %s: %w", w.name(), err))
 			continue

@@ -23,7 +23,8 @@ func TestUDPPortsOfOtherProgramsAreNotShared(t *testing.T) {
 		t.Fatal(err)
 	}
 	sv := new(Supervisor)
-	if err := sv.checkDatagrams(&config.Listener{Bind: taken, HTTP3: true}); err == nil || !strings.Contains(err.Error(), taken.String()+"/udp: in use by") {
+	if err := sv.checkDatagrams(&config.Listener{Bind: taken, HTTP3: true}); err == nil ||
+		!strings.Contains(err.Error(), taken.String()+"/udp: in use by") {
 		t.Errorf("a port that another program shares: %v", err)
 	}
 	if err := sv.checkDatagrams(&config.Listener{Bind: taken}); err != nil {

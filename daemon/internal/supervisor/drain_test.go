@@ -78,7 +78,8 @@ func TestThePositionOfADrainedWorkerStaysEmpty(t *testing.T) {
 	sv = openSupervisor(t, dir)
 	apply(t, sv, update(1, documentOn(port)))
 	only("another supervisor came")
-	if got := sv.Workers()[place]; got.State != "drained" || !strings.Contains(strings.Join(sv.Notes(), "\n"), "drained by an operator: "+name) {
+	if got := sv.Workers()[place]; got.State != "drained" ||
+		!strings.Contains(strings.Join(sv.Notes(), "\n"), "drained by an operator: "+name) {
 		t.Errorf("%s %s, notes %q", name, got.State, sv.Notes())
 	}
 	if err := sv.DrainWorker(t.Context(), name, false); err != nil {

@@ -11,7 +11,9 @@ import (
 
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 	sv := new(Supervisor)
-	u := &Update{Generation: 7, File: "lbd.yaml", Document: []byte("text"), Files: map[string][]byte{"a.pem": []byte("a"), "b.pem": []byte("b")}}
+	u := &Update{
+		Generation: 7, File: "lbd.yaml", Document: []byte("text"), Files: map[string][]byte{"a.pem": []byte("a"), "b.pem": []byte("b")},
+	}
 	if err := u.pack(nil); err != nil {
 		t.Fatal(err)
 	}

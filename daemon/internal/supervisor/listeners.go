@@ -110,7 +110,8 @@ func (sv *Supervisor) repairSockets() (line string) {
 		case err != nil:
 			line = fmt.Sprintf("the sockets of %s have stopped, and cannot listen again: %v", g.Actual, err)
 		case stopped && line == "":
-			line = fmt.Sprintf("lbd restarted the sockets of %s, which another process had stopped; a worker may be compromised: replace all with lbctl upgrade", g.Actual)
+			line = fmt.Sprintf("lbd restarted the sockets of %s, which another process had stopped; "+
+				"a worker may be compromised: replace all with lbctl upgrade", g.Actual)
 		}
 	}
 	return line

@@ -50,7 +50,8 @@ func Lock(dir string) (*os.File, error) {
 
 // sweep removes the temporary files of a supervisor that was killed while it wrote them.
 func sweep(dir string) {
-	for _, name := range []string{crashFiles, recordFiles, configsFile, "totals.json", "drained.json", "epochs.json", "health.json", "events", ticketFile} {
+	for _, name := range []string{crashFiles, recordFiles, configsFile, "totals.json", "drained.json",
+		"epochs.json", "health.json", "events", ticketFile} {
 		unfinished, _ := filepath.Glob(filepath.Join(dir, "."+name+"[0-9]*"))
 		for _, path := range unfinished {
 			_ = os.Remove(path)
@@ -97,7 +98,8 @@ func ensurePrivateDir(dir string) error {
 		return fmt.Errorf("check run_dir %s: %w", dir, err)
 	}
 	if int(st.Uid) != os.Geteuid() || st.Mode&0o022 != 0 {
-		return fmt.Errorf("run_dir %s belongs to uid %d with mode %04o; it must belong to uid %d, and other users must not have write permission: choose another node.run_dir",
+		return fmt.Errorf("run_dir %s belongs to uid %d with mode %04o; it must belong to uid %d, "+
+			"and other users must not have write permission: choose another node.run_dir",
 			dir, st.Uid, st.Mode&0o7777, os.Geteuid())
 	}
 	return nil

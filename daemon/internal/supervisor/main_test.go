@@ -287,7 +287,8 @@ func (e *echo) talk(listener string, f *os.File) {
 		case "dissent":
 			e.dissents.Store(true)
 		}
-		text, _ := json.Marshal(answer{os.Getpid(), e.Name, os.Getuid(), listener, e.generation.Load(), e.tickets.Load().(string), e.files.Load(), e.drains.Load()})
+		text, _ := json.Marshal(answer{os.Getpid(), e.Name, os.Getuid(), listener, e.generation.Load(),
+			e.tickets.Load().(string), e.files.Load(), e.drains.Load()})
 		f.Write(append(text, '\n'))
 		if lines.Text() == "panic" {
 			panic("panic on request")

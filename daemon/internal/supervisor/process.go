@@ -94,13 +94,15 @@ func (sv *Supervisor) connect(ctx context.Context, w *worker) (*control.Conn, co
 		c.RunReplies(func(msg control.Message) { sv.receiveFinalStats(w, msg) })
 	})
 	var h control.HelloReply
-	if _, err := c.Call(ctx, control.OpHello, control.HelloRequest{Protocol: control.Protocol, Version: sv.options.Version}, nil, &h); err != nil {
+	if _, err := c.Call(ctx, control.OpHello, control.HelloRequest{Protocol: control.Protocol, Version: sv.options.Version},
+		nil, &h); err != nil {
 		c.Close()
 		return nil, h, err
 	}
 	if !control.Supports(h.Protocol) {
 		c.Close()
-		return nil, h, fmt.Errorf("the worker %w %d of the control protocol (lbd %s), but this lbd uses %d", errForeign, h.Protocol, h.Version, control.Protocol)
+		return nil, h, fmt.Errorf("the worker %w %d of the control protocol (lbd %s), but this lbd uses %d",
+			errForeign, h.Protocol, h.Version, control.Protocol)
 	}
 	if err := sv.sendTickets(ctx, w, c); err != nil {
 		c.Close()

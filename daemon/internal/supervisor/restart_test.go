@@ -93,7 +93,8 @@ func TestThePanicOfAWorkerIsKeptWithItsStacks(t *testing.T) {
 	victim.send("panic")
 	until(t, "its crash is kept", func() bool { return len(sv.Crashes()) == 1 })
 	c := sv.Crashes()[0]
-	if c.PID != pid || !strings.HasPrefix(c.Output, "panic: panic on request") || !strings.Contains(c.Output, "(*echo).talk") || c.How != "exit status 2" {
+	if c.PID != pid || !strings.HasPrefix(c.Output, "panic: panic on request") ||
+		!strings.Contains(c.Output, "(*echo).talk") || c.How != "exit status 2" {
 		t.Errorf("pid %d, %s, output %.300q", c.PID, c.How, c.Output)
 	}
 	until(t, "a replacement runs", func() bool {

@@ -46,7 +46,8 @@ func workerUser(name string, store privilege.User) (as *privilege.User, note str
 	}
 	switch {
 	case u.UID == store.UID:
-		return nil, "", fmt.Errorf("workers.user: %s has uid %d, like lbd-store, whose data workers must not reach; name another user", name, u.UID)
+		return nil, "", fmt.Errorf("workers.user: %s has uid %d, like lbd-store, whose data workers must not reach; name another user",
+			name, u.UID)
 	case name == defaultUser && !privilege.CanBecome(u):
 		return nil, "workers run as root, because lbd lacks the permission to change the user", nil
 	}
@@ -292,7 +293,8 @@ const spareFiles = 1024
 func filesNote(connections int) string {
 	have := openFiles().Cur
 	if need := uint64(2*connections + spareFiles); have < need {
-		return fmt.Sprintf("a worker can open %d files, but limits.connections %d may need %d: raise the limit of open files (LimitNOFILE= in the unit, ulimit -n in a shell)",
+		return fmt.Sprintf("a worker can open %d files, but limits.connections %d may need %d: "+
+			"raise the limit of open files (LimitNOFILE= in the unit, ulimit -n in a shell)",
 			have, connections, need)
 	}
 	return ""

@@ -205,7 +205,8 @@ func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
 		if sv.isUnresponsive(w) {
 			return nil
 		}
-		if _, err := w.conn.Quick(sv.ctx, control.OpServed, control.ServedRequest{Backend: id, Within: within}, nil, &served); err == nil && served {
+		if _, err := w.conn.Quick(sv.ctx, control.OpServed, control.ServedRequest{Backend: id, Within: within},
+			nil, &served); err == nil && served {
 			any.Store(true)
 		}
 		return nil
@@ -245,7 +246,10 @@ func (sv *Supervisor) saveStats() {
 	sv.saving.Lock()
 	defer sv.saving.Unlock()
 	sv.mu.Lock()
-	t := totals{Retired: sv.counters.retired, Live: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.counters.routes, Hosts: sv.counters.hosts}
+	t := totals{
+		Retired: sv.counters.retired, Live: map[int]stats.Stats{}, Drains: sv.drainReports(), Routes: sv.counters.routes,
+		Hosts: sv.counters.hosts,
+	}
 	for _, w := range sv.allWorkers() {
 		t.Live[w.pid] = w.stats
 	}

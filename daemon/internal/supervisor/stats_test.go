@@ -75,7 +75,10 @@ func TestTheResponseOfOneWorkerIsEnough(t *testing.T) {
 // The workers share the memory of the cache, and each reports its size.
 func TestASharedValueIsNotAddedUp(t *testing.T) {
 	of := func(bytes float64) stats.Stats {
-		return stats.Stats{Samples: []stats.Sample{{Name: "size", Gauge: true, Shared: true, Value: bytes}, {Name: "evicted", Shared: true, Value: bytes}, {Name: "requests", Value: 1}}}
+		return stats.Stats{
+			Samples: []stats.Sample{{Name: "size", Gauge: true, Shared: true, Value: bytes},
+				{Name: "evicted", Shared: true, Value: bytes}, {Name: "requests", Value: 1}},
+		}
 	}
 	var retired stats.Stats
 	retireInto(&retired, of(64))

@@ -205,8 +205,9 @@ func newSupervisor(o Options) (*Supervisor, error) {
 	sv := &Supervisor{
 		options: o, lock: lock, stderr: o.Stderr,
 		changing: make(chan struct{}, 1), reassign: make(chan struct{}, 1), assignRequests: make(chan chan struct{}),
-		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256), banReports: make(chan stats.BanReport, 64),
-		notes: map[string]string{}, state: versionedState{progress: make(chan struct{})},
+		changed: make(chan struct{}, 1), requested: make(chan struct{}, 1), events: make(chan lb.Event, 256),
+		banReports: make(chan stats.BanReport, 64),
+		notes:      map[string]string{}, state: versionedState{progress: make(chan struct{})},
 	}
 	sv.ctx, sv.cancel = context.WithCancel(context.Background())
 	return sv, nil
@@ -298,7 +299,8 @@ func (sv *Supervisor) Workers() []api.Worker {
 // isDraining reports whether the worker of a drained position still runs; the caller holds
 // mu.
 func (sv *Supervisor) isDraining(set *workerSet, index int) bool {
-	return !set.positions[index].drained.IsZero() && slices.ContainsFunc(sv.draining, func(w *worker) bool { return w.set.number == set.number && w.index == index })
+	return !set.positions[index].drained.IsZero() &&
+		slices.ContainsFunc(sv.draining, func(w *worker) bool { return w.set.number == set.number && w.index == index })
 }
 
 // Sockets returns the bound addresses with the listening socket of each slot. The
@@ -314,7 +316,8 @@ func (sv *Supervisor) Sockets() []steering.SteeredBind {
 		if live == nil {
 			live = slices.Repeat([]bool{true}, len(g.FDs))
 		}
-		out = append(out, steering.SteeredBind{Bind: g.Actual, Sockets: slices.Clone(g.FDs), Live: slices.Clone(live), Unattended: unattended, Congestion: g.Congestion,
+		out = append(out, steering.SteeredBind{Bind: g.Actual, Sockets: slices.Clone(g.FDs), Live: slices.Clone(live),
+			Unattended: unattended, Congestion: g.Congestion,
 			ByQueue: g.ByQueue})
 	}
 	return out

@@ -164,7 +164,9 @@ func TestStoppedListeningSocketsAreRepaired(t *testing.T) {
 				sv = openSupervisor(t, sv.options.RunDir)
 			}
 			reported := func() bool {
-				return slices.ContainsFunc(sv.Notes(), func(line string) bool { return strings.Contains(line, "restarted the sockets of "+addr) })
+				return slices.ContainsFunc(sv.Notes(), func(line string) bool {
+					return strings.Contains(line, "restarted the sockets of "+addr)
+				})
 			}
 			until(t, "the status reports the repair", reported)
 			until(t, "all sockets listen", func() bool {

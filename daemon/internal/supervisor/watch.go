@@ -411,7 +411,8 @@ func (sv *Supervisor) noteUnresponsive(w *worker, err error) {
 	leaving := w.phase == draining
 	sv.mu.Unlock()
 	if first && !leaving {
-		sv.options.Log.Error("a worker does not respond; other workers accept its connections", "worker", w.name(), "pid", w.pid, "err", err)
+		sv.options.Log.Error("a worker does not respond; other workers accept its connections",
+			"worker", w.name(), "pid", w.pid, "err", err)
 		sv.event("worker.stuck", w, err.Error())
 		wake(sv.reassign)
 	}

@@ -24,7 +24,8 @@ func TestAWorkerWithAHangingThreadIsReplaced(t *testing.T) {
 	pid := c.receive().PID
 	until(t, "two others serve and it drains", func() bool {
 		workers := sv.Workers()
-		return len(workers) == 3 && isReady(workers[0]) && isReady(workers[1]) && workers[2].PID == pid && workers[2].State == string(draining)
+		return len(workers) == 3 && isReady(workers[0]) && isReady(workers[1]) && workers[2].PID == pid &&
+			workers[2].State == string(draining)
 	})
 	for range 20 {
 		if got := request(t, addr); got.PID == pid {

@@ -28,7 +28,8 @@ func (g Grants) Check() error {
 	}{{"Read", g.Read, unix.R_OK}, {"Write", g.Write, unix.W_OK}, {"Exec", g.Exec, unix.X_OK}} {
 		for _, path := range list.paths {
 			if err := unix.Access(path, list.mode); err != nil {
-				return fmt.Errorf("daemon.Program.%s: %q: %w; it must exist, and uid %d needs access to it", list.field, path, err, os.Getuid())
+				return fmt.Errorf("daemon.Program.%s: %q: %w; it must exist, and uid %d needs access to it",
+					list.field, path, err, os.Getuid())
 			}
 		}
 	}

@@ -127,7 +127,8 @@ func newGroup(t *testing.T, number, sockets int) *proxy.Handover {
 		fds = append(fds, fd)
 	}
 	clients := strings.Join(slices.Repeat([]string{fmt.Sprintf(`{"h1":{"requests":%d}}`, number)}, sockets), ",")
-	h, _, err := proxy.DecodeHandover(fmt.Appendf(nil, `{"version":1,"kind":"group","sockets":%d,"group":{"clients":[%s]}}`, sockets, clients), fds)
+	h, _, err := proxy.DecodeHandover(fmt.Appendf(nil, `{"version":1,"kind":"group","sockets":%d,"group":{"clients":[%s]}}`,
+		sockets, clients), fds)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +190,9 @@ func TestRejectedConnectionsOfABatchStay(t *testing.T) {
 
 func TestAGroupThatExceedsAMessageStaysAlone(t *testing.T) {
 	a, b := connPair(t)
-	from, to := &fakeHandoverServer{waiting: []*proxy.Handover{newGroup(t, 0, 1), newGroup(t, 1, 1), newGroup(t, 2, 1)}}, new(fakeHandoverServer)
+	from, to := &fakeHandoverServer{
+		waiting: []*proxy.Handover{newGroup(t, 0, 1), newGroup(t, 1, 1), newGroup(t, 2, 1)},
+	}, new(fakeHandoverServer)
 	from.waiting[1].Clients[0].H1.Unread = make([]byte, 48<<20) // 64 MiB in base64
 	(&process{log: slog.New(slog.DiscardHandler)}).sendTo(from, a)
 	startReceiver(b, to)

@@ -61,7 +61,8 @@ func checkFileAccess(t *testing.T, dir string, restrict func() error) {
 	go func() { done <- restrict() }()
 	mustRestrict(t, <-done)
 
-	for _, path := range []string{own, dir, "/etc/passwd", "/proc", "/proc/self/root" + own, other + "mem", other + "cmdline", other + "fd/1"} {
+	for _, path := range []string{own, dir, "/etc/passwd", "/proc", "/proc/self/root" + own, other +
+		"mem", other + "cmdline", other + "fd/1"} {
 		if !isDenied(path) {
 			t.Errorf("%s is readable", path)
 		}

@@ -396,7 +396,8 @@ func (p *process) hello() control.HelloReply {
 		Protocol: control.Protocol, Version: p.program.Version, Set: p.args.set, Index: p.args.index,
 		Processes: p.args.processes, Threads: p.args.threads, PID: os.Getpid(), Started: p.started.UnixMilli(),
 		Active: p.active, Draining: p.draining, Drain: p.drain.Milliseconds(), Held: len(p.sockets.stored), Access: p.args.access,
-		Crash: p.args.crash, Flight: p.args.flight, Cache: p.args.cache, Disks: p.args.disks, Limits: p.args.limits, Unconfined: p.args.unconfined,
+		Crash: p.args.crash, Flight: p.args.flight, Cache: p.args.cache, Disks: p.args.disks, Limits: p.args.limits,
+		Unconfined: p.args.unconfined,
 	}
 	for _, g := range p.datagrams {
 		h.Datagrams = append(h.Datagrams, g.DatagramSockets)

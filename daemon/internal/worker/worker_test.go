@@ -43,7 +43,10 @@ func TestARepeatedDrainCutsNoConnection(t *testing.T) {
 
 func TestATimeoutOfZeroLeavesNoTimeToDrain(t *testing.T) {
 
-	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(), drain: time.Hour, built: &built{control.PackedConfig{Generation: 1}, &config.Config{}, func() {}}}
+	p := &process{
+		level: new(slog.LevelVar), sockets: newSocketStore(), drain: time.Hour,
+		built: &built{control.PackedConfig{Generation: 1}, &config.Config{}, func() {}},
+	}
 	if err := p.commit(control.CommitRequest{Generation: 1}); err != nil || p.drainTimeout() != 0 {
 		t.Errorf("the worker takes %v (%v)", p.drainTimeout(), err)
 	}
@@ -51,10 +54,11 @@ func TestATimeoutOfZeroLeavesNoTimeToDrain(t *testing.T) {
 
 func TestADocumentIsParsedOnceWhileOnlyFilesChange(t *testing.T) {
 	parsed := 0
-	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(), program: Program{Parse: func(file string, text []byte, _ *config.Config) (*config.Config, error) {
-		parsed++
-		return config.Parse(text, config.Options{File: file})
-	}}}
+	p := &process{level: new(slog.LevelVar), sockets: newSocketStore(),
+		program: Program{Parse: func(file string, text []byte, _ *config.Config) (*config.Config, error) {
+			parsed++
+			return config.Parse(text, config.Options{File: file})
+		}}}
 	for i, c := range []struct {
 		document string
 		want     int
@@ -97,7 +101,9 @@ func TestAWorkerUsesTheConfiguredLogLevel(t *testing.T) {
 }
 
 func TestAWorkerRepliesInTheVersionOfItsSupervisor(t *testing.T) {
-	for theirs, want := range map[int]int{control.OldestProtocol - 1: control.Protocol, control.Protocol: control.Protocol, 0: control.Protocol, 99: control.Protocol} {
+	for theirs, want := range map[int]int{
+		control.OldestProtocol - 1: control.Protocol, control.Protocol: control.Protocol, 0: control.Protocol, 99: control.Protocol,
+	} {
 		supervisor, c := connPair(t)
 		go supervisor.RunReplies(func(control.Message) {})
 		go (&process{args: arguments{processes: 1, threads: 1}}).handshake(c)

@@ -81,12 +81,14 @@ var dialogues = []struct {
 	{"mysql, the proof", mysqlCheck("any", false), native + mysqlOK, "accepts clients",
 		"u\x00\x14\x4f\x15\x22\xd6\xeb\x54\x73\x7e\xda\x41\x3b\x3e\x21\x9c\xa6\xca\xeb\xe3\xdf\x2c"},
 	{"mysql, a primary", mysqlCheck("primary", false), native + mysqlOK + readOnly("0"), "primary", "read_only" + mysqlQuit},
-	{"mysql, a replica", mysqlCheck("primary", false), native + mysqlOK + readOnly("ON"), "wrong role: replica, expected primary", mysqlQuit},
+	{"mysql, a replica", mysqlCheck("primary", false), native + mysqlOK +
+		readOnly("ON"), "wrong role: replica, expected primary", mysqlQuit},
 	{"mysql, rejected", mysqlCheck("any", false), native + mysqlDenied, "error 1045: " + mysqlErrors[1045], ""},
 	{"mysql, blocked", mysqlCheck("any", false), packet(0, "\xff\x69\x04Host"), "error 1129: " + mysqlErrors[1129], ""},
 	{"mysql, a cached password", mysqlCheck("any", false), sha2 + packet(2, "\x01\x03") + mysqlOK, "accepts clients",
 		"u\x00\x20\x7f\x7e\x38\x78\xfe\x48\x8e\xd4\x50\x81\x45\x5d\x0d\x6e\x89\xe2"},
-	{"mysql, the password in TLS", mysqlCheck("any", true), sha2 + packet(3, "\x01\x04") + mysqlOK, "accepts clients", packet(4, "secret\x00")},
+	{"mysql, the password in TLS", mysqlCheck("any", true), sha2 + packet(3, "\x01\x04") +
+		mysqlOK, "accepts clients", packet(4, "secret\x00")},
 	{"mysql, a request for the key", mysqlCheck("any", false), sha2 + packet(2, "\x01\x04"), "EOF", packet(3, "\x02")},
 	{"mysql, no TLS", mysqlCheck("any", true), native + mysqlDenied, errNoTLS.Error(), "u\x00\x00" + nativePassword},
 	{"mysql, another plugin", mysqlCheck("any", false), native + packet(2, "\xfemysql_clear_password\x00") + mysqlDenied,
@@ -94,15 +96,18 @@ var dialogues = []struct {
 	{"mysql, another protocol", mysqlCheck("any", false), "SSH-2.0-x\r\n", "the response does not follow the MySQL protocol", ""},
 	{"postgres", postgresCheck("any", ""), pgReady + message("Z", "I"), "accepts clients", message("X", "")},
 	{"PgBouncer 1.18 accepts a login without its database", postgresCheck("any", ""),
-		pgReady + message("E", "SFATAL\x00C08P01\x00Mserver login has been failing\x00\x00"), "error 08P01: " + postgresErrors["08P01"], "SELECT 1"},
+		pgReady + message("E", "SFATAL\x00C08P01\x00Mserver login has been failing\x00\x00"), "error 08P01: " +
+			postgresErrors["08P01"], "SELECT 1"},
 	{"PgBouncer 1.18 says 08P01 when it is full", postgresCheck("any", ""),
-		message("E", "SFATAL\x00C08P01\x00Mno more connections allowed (max_client_conn)\x00\x00"), "too many connections to PgBouncer", ""},
+		message("E", "SFATAL\x00C08P01\x00Mno more connections allowed (max_client_conn)\x00\x00"),
+		"too many connections to PgBouncer", ""},
 	{"postgres, no password", postgresCheck("any", ""), pgMD5, "requests a password", "user\x00u\x00database\x00d\x00"},
 	{"postgres, a role without a password", postgresCheck("primary", ""), pgMD5, errNoPassword.Error(), ""},
 	{"postgres, md5", postgresCheck("replica", "secret"), pgMD5 + pgReady + pgStandby, "replica",
 		"md5f0e7c406521852962c8b0cf264d8bcbd\x00"},
 	{"postgres, a standby", postgresCheck("primary", ""), pgReady + pgStandby, "wrong role: replica, expected primary", ""},
-	{"postgres, starting", postgresCheck("any", ""), message("E", "SFATAL\x00C57P03\x00\x00"), "error 57P03: " + postgresErrors["57P03"], ""},
+	{"postgres, starting", postgresCheck("any", ""), message("E", "SFATAL\x00C57P03\x00\x00"), "error 57P03: " +
+		postgresErrors["57P03"], ""},
 	{"postgres, endless notices", postgresCheck("any", ""), pgReady[:9] + strings.Repeat(message("N", ""), 1<<14) + pgReady,
 		"unexpected EOF", ""},
 	{"redis", redisCheck("any"), "+OK\r\n+PONG\r\n", "accepts clients", "$4\r\nAUTH\r\n$6\r\nsecret\r\n"},
@@ -125,7 +130,8 @@ func TestChecksFollowTheirServers(t *testing.T) {
 		if result != d.result || !strings.Contains(server.got.String(), d.sends) {
 			t.Errorf("%s: got %q after sending %q, want %q after %q", d.name, result, &server.got, d.result, d.sends)
 		}
-		if errors.Is(err, ErrRole) != strings.HasPrefix(result, "wrong role") || errors.As(err, new(FullError)) != strings.HasSuffix(d.name, "full") {
+		if errors.Is(err, ErrRole) != strings.HasPrefix(result, "wrong role") ||
+			errors.As(err, new(FullError)) != strings.HasSuffix(d.name, "full") {
 			t.Errorf("%s: the error %v has the wrong kind", d.name, err)
 		}
 	}

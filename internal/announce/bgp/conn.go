@@ -91,7 +91,8 @@ func readPassword(file string) ([]byte, error) {
 	}
 	text = bytes.TrimRight(text, "\r\n")
 	if len(text) == 0 || len(text) > maxPassword {
-		return nil, &Error{fmt.Sprintf("password_file %s has %d bytes", file, len(text)), fmt.Sprintf("write a password of 1 to %d bytes into it", maxPassword)}
+		return nil, &Error{fmt.Sprintf("password_file %s has %d bytes", file, len(text)),
+			fmt.Sprintf("write a password of 1 to %d bytes into it", maxPassword)}
 	}
 	return text, nil
 }

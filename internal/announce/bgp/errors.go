@@ -25,8 +25,11 @@ func (e *Error) Error() string { return e.Text }
 var (
 	errLength     = &Error{Text: "the router sent a message with an invalid length"}
 	errUnexpected = &Error{Text: "the router sent a message that does not fit the state of the session"}
-	errHoldTime   = &Error{Text: "the router proposes a hold time below 3 s", Fix: "set a hold time of at least 3 s on the router, and use bfd to detect failures faster"}
-	errBFD        = &Error{Text: "the router does not answer BFD packets any more", Fix: "check the link and the router"}
+	errHoldTime   = &Error{
+		Text: "the router proposes a hold time below 3 s",
+		Fix:  "set a hold time of at least 3 s on the router, and use bfd to detect failures faster",
+	}
+	errBFD = &Error{Text: "the router does not answer BFD packets any more", Fix: "check the link and the router"}
 )
 
 func malformed(err error) error {
@@ -34,7 +37,9 @@ func malformed(err error) error {
 }
 
 func silent(hold time.Duration) error {
-	return &Error{Text: fmt.Sprintf("the hold time expired: the router sent nothing for %v", hold), Fix: "check the link and the load of the router"}
+	return &Error{
+		Text: fmt.Sprintf("the hold time expired: the router sent nothing for %v", hold), Fix: "check the link and the load of the router",
+	}
 }
 
 func wrongAS(got, want uint32) error {
@@ -59,11 +64,14 @@ var notifications = map[[2]uint8]Error{
 	{bgp.BGP_ERROR_CEASE, bgp.BGP_ERROR_SUB_PEER_DECONFIGURED}: {
 		"the router no longer has this node as a neighbor", "add this node to the neighbors of the router"},
 	{bgp.BGP_ERROR_CEASE, bgp.BGP_ERROR_SUB_CONNECTION_REJECTED}: {
-		"the router rejects the connection", "check that this node is a neighbor of the router, and that no other BGP daemon on this host uses the session"},
+		"the router rejects the connection",
+		"check that this node is a neighbor of the router, and that no other BGP daemon on this host uses the session"},
 	{bgp.BGP_ERROR_CEASE, bgp.BGP_ERROR_SUB_CONNECTION_COLLISION_RESOLUTION}: {
-		"the router has another session with this address", "stop the other BGP daemon on this host, such as BIRD or FRR, or make it peer with a different router"},
+		"the router has another session with this address",
+		"stop the other BGP daemon on this host, such as BIRD or FRR, or make it peer with a different router"},
 	{bgp.BGP_ERROR_CEASE, bgp.BGP_ERROR_SUB_BFD_DOWN}: {
-		"the router received no BFD packets from this node", "check the link, and that no firewall drops UDP port 3784 (4784 with multihop)"},
+		"the router received no BFD packets from this node",
+		"check the link, and that no firewall drops UDP port 3784 (4784 with multihop)"},
 	{bgp.BGP_ERROR_CEASE, 0}: {"the router ended the session", ""},
 }
 
@@ -88,7 +96,8 @@ func readNotification(b []byte) error {
 
 // shutdownText returns the message of the operator of the router (RFC 9003).
 func shutdownText(b []byte) string {
-	if b[0] != bgp.BGP_ERROR_CEASE || b[1] != bgp.BGP_ERROR_SUB_ADMINISTRATIVE_SHUTDOWN && b[1] != bgp.BGP_ERROR_SUB_ADMINISTRATIVE_RESET || len(b) < 3 {
+	if b[0] != bgp.BGP_ERROR_CEASE ||
+		b[1] != bgp.BGP_ERROR_SUB_ADMINISTRATIVE_SHUTDOWN && b[1] != bgp.BGP_ERROR_SUB_ADMINISTRATIVE_RESET || len(b) < 3 {
 		return ""
 	}
 	text := b[3:]
@@ -109,9 +118,11 @@ func explainConnect(err error, peer netip.Addr, password bool) error {
 	case errors.Is(err, unix.ENETUNREACH), errors.Is(err, unix.EHOSTUNREACH):
 		return &Error{"the router is unreachable", "check the link: ip route get " + peer.String()}
 	case errors.As(err, &timeout) && timeout.Timeout():
-		e := &Error{"the router does not answer on port 179", "check the address and firewalls, and whether the router requires a password (password_file)"}
+		e := &Error{"the router does not answer on port 179",
+			"check the address and firewalls, and whether the router requires a password (password_file)"}
 		if password {
-			e.Fix = "check the password: with a wrong or missing one, the kernel of either side drops all packets of the connection. Then check the address and firewalls"
+			e.Fix = "check the password: with a wrong or missing one, " +
+				"the kernel of either side drops all packets of the connection. Then check the address and firewalls"
 		}
 		return e
 	}
@@ -124,7 +135,8 @@ func explainEnd(err error, state State) error {
 	case !errors.Is(err, io.EOF) && !errors.Is(err, unix.ECONNRESET) && !errors.Is(err, unix.EPIPE):
 		return &Error{Text: "the connection to the router failed: " + strings.TrimSpace(err.Error())}
 	case state == OpenSent:
-		return &Error{"the router closed the connection at once", "add the address of this node to the neighbors of the router; after an error, some routers also pause for a minute"}
+		return &Error{"the router closed the connection at once",
+			"add the address of this node to the neighbors of the router; after an error, some routers also pause for a minute"}
 	}
 	return &Error{Text: "the router closed the connection"}
 }

@@ -85,7 +85,8 @@ func (s *Session) attributes() []bgp.PathAttributeInterface {
 	}
 	all = append(all, bgp.NewPathAttributeAsPath(path))
 	if external && !s.LongAS && s.AS > 0xffff {
-		all = append(all, bgp.NewPathAttributeAs4Path([]*bgp.As4PathParam{bgp.NewAs4PathParam(bgp.BGP_ASPATH_ATTR_TYPE_SEQ, []uint32{s.AS})}))
+		all = append(all,
+			bgp.NewPathAttributeAs4Path([]*bgp.As4PathParam{bgp.NewAs4PathParam(bgp.BGP_ASPATH_ATTR_TYPE_SEQ, []uint32{s.AS})}))
 	}
 	if !external {
 		all = append(all, bgp.NewPathAttributeLocalPref(localPreference))

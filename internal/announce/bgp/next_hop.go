@@ -65,7 +65,8 @@ func addressesOf(i *net.Interface) (all []netip.Addr) {
 func (p *peer) missingHop(family string, s *Session) api.Problem {
 	problem := api.Problem{Subject: p.subject(),
 		Text: "gets no routes to " + family + " VIPs, because the interface of the session has no " + family + " address that it can reach",
-		Do:   "add an " + family + " address to this interface, or set `source` to an address on another interface; the router uses it as the next hop"}
+		Do: "add an " + family +
+			" address to this interface, or set `source` to an address on another interface; the router uses it as the next hop"}
 	const extend = "enable extended next hops (RFC 8950) for this neighbor on the router " +
 		"(FRR: capability extended-nexthop; BIRD: extended next hop on)"
 	switch {

@@ -64,8 +64,11 @@ type peer struct {
 // start connects to a router, or continues a session with it. If after is set, it first
 // waits for the end of the previous session with this router.
 func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan struct{}) *peer {
-	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}), handover: Handover{AS: as, Config: c},
-		state: api.BGPPeer{Address: c.Address, Interface: c.Interface, AS: c.AS, State: connecting, Since: time.Now(), VIPs: []netip.Addr{}}}
+	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}),
+		handover: Handover{AS: as, Config: c},
+		state: api.BGPPeer{
+			Address: c.Address, Interface: c.Interface, AS: c.AS, State: connecting, Since: time.Now(), VIPs: []netip.Addr{},
+		}}
 	if h != nil {
 		p.state.Address = h.Peer
 	}
@@ -421,7 +424,8 @@ func (p *peer) status() api.BGPPeer {
 		if err != nil {
 			text += ", " + err.Error()
 		}
-		s.Problems = append(s.Problems, api.Problem{Subject: p.subject(), Text: text, Do: "enable BFD for this neighbor on the router, or remove `bfd`"})
+		s.Problems = append(s.Problems,
+			api.Problem{Subject: p.subject(), Text: text, Do: "enable BFD for this neighbor on the router, or remove `bfd`"})
 	}
 	return s
 }

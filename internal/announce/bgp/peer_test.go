@@ -70,7 +70,8 @@ func TestAResumedSessionEndsIfItsSettingsHaveChanged(t *testing.T) {
 		next *config.BGPSettings
 		ends bool
 	}{
-		"same": {settings(65011, "1:1"), false}, "community": {settings(65011, "1:2"), true}, "AS": {settings(65012, "1:1"), true}, "removed": {nil, true},
+		"same": {settings(65011, "1:1"), false}, "community": {settings(65011, "1:2"), true},
+		"AS": {settings(65012, "1:1"), true}, "removed": {nil, true},
 	} {
 		previous := NewSpeaker(func(lb.Event) {})
 		previous.Announce(settings(65011, "1:1"), nil)

@@ -22,7 +22,8 @@ var (
 	vip6     = netip.MustParsePrefix("2001:db8:1::10/128")
 	twoVIPs  = map[netip.Prefix]netip.Addr{vip4: hop4, vip6: hop6}
 	terms    = Terms{AS: 65011, PeerAS: 65000, RouterID: hop4, Communities: [][]uint32{{65000, 100}, {65000, 1, 2}}}
-	bothOpen = []bgp.ParameterCapabilityInterface{bgp.NewCapMultiProtocol(bgp.RF_IPv4_UC), bgp.NewCapMultiProtocol(bgp.RF_IPv6_UC), bgp.NewCapFourOctetASNumber(65000)}
+	bothOpen = []bgp.ParameterCapabilityInterface{bgp.NewCapMultiProtocol(bgp.RF_IPv4_UC),
+		bgp.NewCapMultiProtocol(bgp.RF_IPv6_UC), bgp.NewCapFourOctetASNumber(65000)}
 )
 
 // sent returns the output of a session as a router reads it, and removes it.
@@ -76,7 +77,8 @@ func message(t *testing.T, m *bgp.BGPMessage) []byte {
 }
 
 func openFrom(t *testing.T, as uint16, hold uint16, capabilities []bgp.ParameterCapabilityInterface) []byte {
-	m, err := bgp.NewBGPOpenMessage(as, hold, netip.MustParseAddr("10.0.0.1"), []bgp.OptionParameterInterface{bgp.NewOptionParameterCapability(capabilities)})
+	m, err := bgp.NewBGPOpenMessage(as, hold, netip.MustParseAddr("10.0.0.1"),
+		[]bgp.OptionParameterInterface{bgp.NewOptionParameterCapability(capabilities)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -252,7 +254,8 @@ func TestErrorsNameTheirFix(t *testing.T) {
 		text, do string
 		reply    []string
 	}{
-		{"the router has another AS", openFrom(t, 64999, 90, nil), "has AS 64999, but the configuration expects AS 65000", "as: 64999", []string{"notification 2/2"}},
+		{"the router has another AS", openFrom(t, 64999, 90, nil), "has AS 64999, but the configuration expects AS 65000",
+			"as: 64999", []string{"notification 2/2"}},
 		{"the router expects another AS", notify(2, 2), "a different AS number from this node", "announce.bgp.as", nil},
 		{"the router saw no messages", notify(4, 0), "hold time expired", "link", nil},
 		{"an operator ends the session", notify(6, 2, 4, 'w', 'o', 'r', 'k'), `(notification 6/2): "work"`, "enable the neighbor", nil},

@@ -124,7 +124,8 @@ func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
 	addresses := addressesOf(i)
 	at := slices.IndexFunc(addresses, func(a netip.Addr) bool { return a.Is6() && a.IsLinkLocalUnicast() })
 	if at < 0 {
-		return nil, nil, &Error{"the interface " + name + " has no link-local IPv6 address", "enable IPv6 on it: ip -6 address show " + name}
+		return nil, nil, &Error{"the interface " + name +
+			" has no link-local IPv6 address", "enable IPv6 on it: ip -6 address show " + name}
 	}
 	// Package net caches an interface name's index for a minute, even if the interface is recreated. Using the numeric
 	// index as the zone refreshes that cache.

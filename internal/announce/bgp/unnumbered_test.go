@@ -101,7 +101,11 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 			if !inNamespaces(t) {
 				return
 			}
-			c := &config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFDInterval: 200 * time.Millisecond, BFDMultiplier: 3, BFD: name == "BIRD"}}}
+			c := &config.BGPSettings{
+				AS: 65011, Peers: []config.BGPPeer{{
+					Interface: "eth0", AS: 65000, BFDInterval: 200 * time.Millisecond, BFDMultiplier: 3, BFD: name == "BIRD",
+				}},
+			}
 			vips := []netip.Addr{vip4.Addr(), vip6.Addr(), netip.MustParseAddr("198.51.100.1")}
 			s := NewSpeaker(func(lb.Event) {})
 			s.Announce(c, vips)
@@ -138,7 +142,10 @@ func TestARouterAtAnInterfaceGetsTheSelectedRoutesOfBothFamilies(t *testing.T) {
 			if s.peers["eth0"] != resumed || !c.Peers[0].BFD && len(ended) > 0 { // BFD may expire on a busy machine
 				t.Errorf("the session did not survive the handover and the choice of VIPs: %+v", s.Peers())
 			}
-			until("the status has no problem", func() bool { p := s.Peers()[0]; return len(p.Problems) == 0 && (p.BFD == "up") == c.Peers[0].BFD })
+			until("the status has no problem", func() bool {
+				p := s.Peers()[0]
+				return len(p.Problems) == 0 && (p.BFD == "up") == c.Peers[0].BFD
+			})
 		})
 	}
 }
@@ -161,7 +168,11 @@ func TestASessionAndItsBFDReturnAtARecreatedInterface(t *testing.T) {
 				}
 			})
 			defer s.Close()
-			s.Announce(&config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Interface: "eth0", AS: 65000, BFDInterval: 200 * time.Millisecond, BFDMultiplier: 3, BFD: withBFD}}}, nil)
+			s.Announce(&config.BGPSettings{
+				AS: 65011, Peers: []config.BGPPeer{{
+					Interface: "eth0", AS: 65000, BFDInterval: 200 * time.Millisecond, BFDMultiplier: 3, BFD: withBFD,
+				}},
+			}, nil)
 			after := func(script string, up bool) {
 				t.Helper()
 				if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {

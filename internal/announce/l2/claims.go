@@ -156,7 +156,8 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 	switch {
 	case one.state == steering.ClaimYielding:
 		delete(c.byVIP, vip)
-		c.events = append(c.events, lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
+		c.events = append(c.events,
+			lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
 		return nil
 	case c.unlinked:
 		one.dueAt = now.Add(announceEvery) // relink brings this forward when a link returns
@@ -166,7 +167,8 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 		return []output{{vip, true}}
 	case one.state != steering.ClaimReplying:
 		*one = claim{state: steering.ClaimReplying}
-		c.events = append(c.events, lb.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
+		c.events = append(c.events,
+			lb.Event{Kind: "vip.claimed", Subject: vip.String(), Detail: "this node replies to ARP and neighbour discovery"})
 	case one.foreign != "" && now.Sub(one.heard) >= forgetAfter:
 		one.foreign, one.reported = "", false
 	}

@@ -17,7 +17,8 @@ func TestAnnouncementsOfAnIPv4VIP(t *testing.T) {
 		p := gopacket.NewPacket(announcements(own, vip)[i], layers.LayerTypeEthernet, gopacket.Default)
 		e, a := p.Layer(layers.LayerTypeEthernet).(*layers.Ethernet), p.Layer(layers.LayerTypeARP).(*layers.ARP)
 		if !bytes.Equal(e.DstMAC, broadcast) || !bytes.Equal(e.SrcMAC, own) || a.Operation != operation ||
-			!bytes.Equal(a.SourceHwAddress, own) || !bytes.Equal(a.SourceProtAddress, vip.AsSlice()) || !bytes.Equal(a.DstProtAddress, vip.AsSlice()) {
+			!bytes.Equal(a.SourceHwAddress, own) || !bytes.Equal(a.SourceProtAddress, vip.AsSlice()) ||
+			!bytes.Equal(a.DstProtAddress, vip.AsSlice()) {
 			t.Errorf("the announcement is %v", p)
 		}
 	}
@@ -34,18 +35,23 @@ func TestMessagesOfNeighbourDiscovery(t *testing.T) {
 		from, at string
 		message  gopacket.SerializableLayer
 	}{
-		{"a probe", probe(own, six), net.HardwareAddr{0x33, 0x33, 0xff, 0, 0, 0x10}, "::", "ff02::1:ff00:10", &layers.ICMPv6NeighborSolicitation{TargetAddress: six.AsSlice()}},
-		{"an announcement", announcements(own, six)[0], all, "2001:db8::10", "ff02::1", &layers.ICMPv6NeighborAdvertisement{Flags: 0x20, TargetAddress: six.AsSlice(), Options: target}},
+		{"a probe", probe(own, six), net.HardwareAddr{0x33, 0x33, 0xff, 0, 0, 0x10}, "::", "ff02::1:ff00:10",
+			&layers.ICMPv6NeighborSolicitation{TargetAddress: six.AsSlice()}},
+		{"an announcement", announcements(own, six)[0], all, "2001:db8::10", "ff02::1",
+			&layers.ICMPv6NeighborAdvertisement{Flags: 0x20, TargetAddress: six.AsSlice(), Options: target}},
 		{"a reply", reply(own, message{vip: six, asks: true, sender: host, mac: peer}), peer, "2001:db8::10", "2001:db8::77",
 			&layers.ICMPv6NeighborAdvertisement{Flags: 0x60, TargetAddress: six.AsSlice(), Options: target}},
-		{"a reply to duplicate address detection", reply(own, message{vip: six, asks: true, sender: netip.IPv6Unspecified()}), all, "2001:db8::10", "ff02::1",
+		{"a reply to duplicate address detection",
+			reply(own, message{vip: six, asks: true, sender: netip.IPv6Unspecified()}), all, "2001:db8::10", "ff02::1",
 			&layers.ICMPv6NeighborAdvertisement{Flags: 0x20, TargetAddress: six.AsSlice(), Options: target}},
 	} {
 		kind := uint8(layers.ICMPv6TypeNeighborAdvertisement)
 		if c.name == "a probe" {
 			kind = layers.ICMPv6TypeNeighborSolicitation
 		}
-		ip := &layers.IPv6{Version: 6, HopLimit: 255, NextHeader: layers.IPProtocolICMPv6, SrcIP: net.ParseIP(c.from), DstIP: net.ParseIP(c.at)}
+		ip := &layers.IPv6{
+			Version: 6, HopLimit: 255, NextHeader: layers.IPProtocolICMPv6, SrcIP: net.ParseIP(c.from), DstIP: net.ParseIP(c.at),
+		}
 		icmp := &layers.ICMPv6{TypeCode: layers.CreateICMPv6TypeCode(kind, 0)}
 		icmp.SetNetworkLayerForChecksum(ip)
 		b := gopacket.NewSerializeBuffer()
@@ -79,7 +85,8 @@ func TestReceivedMessages(t *testing.T) {
 		{"an IPv6 lookup without its option", neighbourLookup, message{}},
 		{"an IPv6 announcement", announcements(peer, six)[0], message{vip: six, sender: six, mac: peer}},
 		{"an IPv6 announcement without its option", announcements(peer, six)[0][:ip6Header+24], message{}},
-		{"an IPv6 announcement with an empty option", append(announcements(peer, six)[0][:ip6Header+24], 2, 0, 0, 0, 0, 0, 0, 0), message{}},
+		{"an IPv6 announcement with an empty option",
+			append(announcements(peer, six)[0][:ip6Header+24], 2, 0, 0, 0, 0, 0, 0, 0), message{}},
 	} {
 		var got message
 		var ok bool
@@ -88,7 +95,8 @@ func TestReceivedMessages(t *testing.T) {
 		} else {
 			got, ok = parseARP(c.b[ethernetSize:])
 		}
-		if ok != c.want.vip.IsValid() || ok && (got.vip != c.want.vip || got.asks != c.want.asks || got.sender != c.want.sender || !bytes.Equal(got.mac, c.want.mac)) {
+		if ok != c.want.vip.IsValid() ||
+			ok && (got.vip != c.want.vip || got.asks != c.want.asks || got.sender != c.want.sender || !bytes.Equal(got.mac, c.want.mac)) {
 			t.Errorf("%s: got %+v (%v), want %+v", c.name, got, ok, c.want)
 		}
 	}

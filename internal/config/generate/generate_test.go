@@ -238,7 +238,8 @@ func (g *generator) typeOf(e ast.Expr, field string) string {
 }
 
 func isNumber(typ string) bool {
-	return slices.Contains([]string{"int", "uint32", "float64", "time.Duration", "setting.Bytes", "setting.Share"}, strings.TrimPrefix(typ, "*"))
+	return slices.Contains([]string{"int", "uint32", "float64", "time.Duration", "setting.Bytes", "setting.Share"},
+		strings.TrimPrefix(typ, "*"))
 }
 
 // needsPointer reports whether zero is a valid value other than the default.

@@ -99,7 +99,8 @@ func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint strin
 		switch {
 		case use.Into == Key, use.Into == Target, use.BeforeCache, v.Kind == Scheme, v.Kind == Node, v.Kind == Backend && after:
 		case after:
-			return fmt.Sprintf("%s from one request would end up in the response that the cache serves to all clients", v), "move this filter before cache"
+			return fmt.Sprintf("%s from one request would end up in the response that the cache serves to all clients",
+				v), "move this filter before cache"
 		case use.Into == ResponseField:
 		case v.Kind == Backend:
 			return "{backend} is not known when cache builds its key", "move this filter after cache"
@@ -107,7 +108,8 @@ func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint strin
 			return fmt.Sprintf("with %s in the URL that cache stores, a purge of the client's URL could not find the response", v),
 				"send the value in a header, and name that in cache: { key: { header: [...] } }"
 		case use.Into == RequestField && !inKey:
-			return fmt.Sprintf("the backend's response could depend on %s in %s, but the cache would store one response for all values", v, use.Field),
+			return fmt.Sprintf("the backend's response could depend on %s in %s, but the cache would store one response for all values",
+					v, use.Field),
 				cacheHint(v.Kind, use.Field)
 		}
 	}

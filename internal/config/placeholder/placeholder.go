@@ -113,7 +113,8 @@ var (
 
 // Parse compiles a text. It treats an unknown name as the name of a group, which the caller must look up.
 func Parse(text string, use Use) (*Template, error) {
-	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement && (!use.isField() && use.Into != PlainText || alone.MatchString(text)) {
+	if m := numbered.FindStringSubmatch(text); m != nil && use.Into != Replacement &&
+		(!use.isField() && use.Into != PlainText || alone.MatchString(text)) {
 		return nil, fmt.Errorf("%s is plain text here; write {%s} for a group of the route's pattern", m[0], m[1])
 	}
 	t, end, inQuery := &Template{Use: use}, 0, use.Into == BackendQuery
@@ -163,7 +164,8 @@ var errLocation = errors.New("a placeholder in this header could send clients to
 func (u Use) allows(v Value, inQuery bool) error {
 	switch {
 	case u.Into == RedirectHost && v.Kind != Host && v.Kind != Port && v.Kind != Authority && v.Kind != Node:
-		return fmt.Errorf("with %s a link could send clients to another host; write {host}, {port}, {authority}, {node} or a route for each host", v)
+		return fmt.Errorf("with %s a link could send clients to another host; write {host}, {port}, {authority}, "+
+			"{node} or a route for each host", v)
 	case u.Into == ResponseField && (strings.EqualFold(u.Field, "location") || strings.EqualFold(u.Field, "refresh")):
 		return errLocation
 	case v.Kind == Backend && (u.Into == Key || u.Into == Target || u.Into == PlainText || u.BeforeCache):

@@ -33,10 +33,15 @@ func site(routes ...public.Route) public.Config {
 }
 
 func TestValuesMeanTheSameAsAFile(t *testing.T) {
-	c := site(public.Route{Match: public.Match{Header: map[string]public.Values{"a": {}, "b": {"~"}, "c": {"true"}}}, Split: map[string]int{"a": 0, "b": 1}})
+	c := site(public.Route{
+		Match: public.Match{Header: map[string]public.Values{"a": {}, "b": {"~"}, "c": {"true"}}}, Split: map[string]int{"a": 0, "b": 1},
+	})
 	c.Log.Redact, c.Workers.Locality, c.Limits.Head = []string{}, new(false), 32<<10
 	c.Pools = map[string]public.Pool{
-		"a": {Backends: []public.Backend{{Address: "10.0.0.1:80", Weight: new(0)}, {Address: "10.0.0.2:80"}}, Check: &public.Check{GRPC: new("")}},
+		"a": {
+			Backends: []public.Backend{{Address: "10.0.0.1:80", Weight: new(0)}, {Address: "10.0.0.2:80"}},
+			Check:    &public.Check{GRPC: new("")},
+		},
 		"b": {Backends: []public.Backend{}, Balance: "maglev", BoundedLoad: 1.25, Panic: 0.07, SlowStart: 90 * time.Second},
 	}
 	got, err := parse(c)
@@ -98,7 +103,8 @@ func TestTheParserKnowsTheKeyAndFormOfEveryField(t *testing.T) {
 	var c public.Config
 	fill(reflect.ValueOf(&c).Elem())
 	for _, f := range []public.Filter{
-		&public.Access{}, &public.BasicAuth{}, &public.Body{}, &public.Cache{}, &public.Compress{}, &public.CORS{}, &public.ErrorPage{}, &public.ForwardAuth{},
+		&public.Access{}, &public.BasicAuth{}, &public.Body{}, &public.Cache{}, &public.Compress{},
+		&public.CORS{}, &public.ErrorPage{}, &public.ForwardAuth{},
 		&public.GRPCWeb{}, &public.Headers{}, &public.JWT{}, &public.Mirror{}, &public.RateLimit{}, &public.RequestID{}, &public.Rewrite{},
 	} {
 		fill(reflect.ValueOf(f).Elem())
@@ -109,7 +115,8 @@ func TestTheParserKnowsTheKeyAndFormOfEveryField(t *testing.T) {
 	if len(es) == 0 {
 		t.Fatalf("arbitrary values gave %v", err)
 	}
-	ofForm := []string{config.CodeSyntax, config.CodeUnknownKey, config.CodeType, config.CodeDuration, config.CodeSize, config.CodeShare, config.CodeFilterUnknown}
+	ofForm := []string{config.CodeSyntax, config.CodeUnknownKey, config.CodeType, config.CodeDuration,
+		config.CodeSize, config.CodeShare, config.CodeFilterUnknown}
 	for _, e := range es {
 		if slices.Contains(ofForm, e.Code) || !strings.HasPrefix(e.File, "Config.") {
 			t.Error(e)
@@ -118,7 +125,8 @@ func TestTheParserKnowsTheKeyAndFormOfEveryField(t *testing.T) {
 }
 
 func TestEveryTextStaysOneValue(t *testing.T) {
-	parts := []string{"a", " ", "\n", "\r", "\t", `"`, `'`, `\`, ": ", " #", "- ", "---", "{", "]", "*", "&", "${HOME}", "é", "😀", "\x00", "\x1b", "\u2028", "\npools: {}"}
+	parts := []string{"a", " ", "\n", "\r", "\t", `"`, `'`, `\`, ": ", " #", "- ", "---", "{", "]",
+		"*", "&", "${HOME}", "é", "😀", "\x00", "\x1b", "\u2028", "\npools: {}"}
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 500 {
 		text := ""

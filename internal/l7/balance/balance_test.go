@@ -84,7 +84,8 @@ func TestNewBalancersStartWithDifferentBackends(t *testing.T) {
 func TestTheListOfTurnsEqualsTheirCalculation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		weights := rapid.SliceOfN(rapid.IntRange(1, 40), 1, 20).Draw(t, "weights")
-		walk, scheduled := newRoundRobin(candidates(weights...), Options{}).(*roundRobin), newRoundRobin(candidates(weights...), Options{}).(*roundRobin)
+		walk, scheduled := newRoundRobin(candidates(weights...),
+			Options{}).(*roundRobin), newRoundRobin(candidates(weights...), Options{}).(*roundRobin)
 		sum := uint64(0)
 		for _, w := range walk.weight {
 			sum += w
@@ -169,7 +170,9 @@ func TestExcludedBackendsAreNotPicked(t *testing.T) {
 				}
 				var excluded []int
 				for {
-					i := b.Pick(PickOptions{Random: rapid.Uint64().Draw(t, "random"), Key: rapid.Uint64().Draw(t, "key"), Excluded: excluded})
+					i := b.Pick(PickOptions{
+						Random: rapid.Uint64().Draw(t, "random"), Key: rapid.Uint64().Draw(t, "key"), Excluded: excluded,
+					})
 					if i < 0 {
 						break
 					}

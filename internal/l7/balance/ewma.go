@@ -116,7 +116,8 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	best, least := turn, e.cost(turn, compared, o.Now)/float64(e.weight[turn])
 	for k := 0; k < others && least > e.idleCost(); k++ {
 		i := other(k)
-		if c := e.stats[i]; o.excludes(e.index[i]) || c.debt.Load() > maxDebt-100 || c.IsSuspended() || c.requestErrors.Count(o.Now) > errors {
+		if c := e.stats[i]; o.excludes(e.index[i]) || c.debt.Load() > maxDebt-100 || c.IsSuspended() ||
+			c.requestErrors.Count(o.Now) > errors {
 			continue
 		}
 		if cost := (e.cost(i, compared, o.Now) + newRequest) / float64(e.weight[i]); cost < least {

@@ -177,7 +177,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		}
 		fallthrough
 	default:
-		if isUnusual := e.own.failures > 1 && math.Pow(min(m.overload.usualFailing, 0.5), float64(e.own.failures)) < unusual; standing == observed && isUnusual && m.suspended < len(m.members)-1 {
+		if isUnusual := e.own.failures > 1 &&
+			math.Pow(min(m.overload.usualFailing, 0.5), float64(e.own.failures)) < unusual; standing == observed &&
+			isUnusual && m.suspended < len(m.members)-1 {
 			m.setStanding(s, suspended)
 			e.suspendedAt, s.backoff = cmp.Or(e.suspendedAt, now), 0
 			s.backOff(now, firstTrial)

@@ -16,8 +16,9 @@ func (s *search) futileDenials(filters []config.FilterSpec) {
 			continue
 		}
 		if inner, outer := allowedInDenied(allow, deny); inner.IsValid() && len(s.notes) < maxNotes {
-			s.notes = append(s.notes, s.config.NoteAtFilter(f, fmt.Sprintf("%s passes although deny has %s, because the longest prefix decides", inner, outer),
-				fmt.Sprintf("remove %s from allow; or %s from deny, where it has no effect", inner, outer)))
+			s.notes = append(s.notes,
+				s.config.NoteAtFilter(f, fmt.Sprintf("%s passes although deny has %s, because the longest prefix decides", inner, outer),
+					fmt.Sprintf("remove %s from allow; or %s from deny, where it has no effect", inner, outer)))
 		}
 	}
 }

@@ -50,7 +50,8 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 	s.otherPaths()
 	guards := guardsOf(c)
 	// The first pass takes a few steps for each guard. The second one compares it with other routes.
-	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition}, {s.earlierRoutes, s.rewrites}} {
+	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition},
+		{s.earlierRoutes, s.rewrites}} {
 		for _, g := range guards {
 			for _, try := range pass {
 				try(g)
@@ -59,7 +60,8 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 				return s.notes, s.err
 			}
 			if s.steps < 0 {
-				s.note(g, "test the later guards with lbctl explain -c FILE URL", "the search for guard bypasses stops here, because too many routes overlap")
+				s.note(g, "test the later guards with lbctl explain -c FILE URL",
+					"the search for guard bypasses stops here, because too many routes overlap")
 				return s.notes, nil
 			}
 		}
@@ -189,7 +191,8 @@ func (s *search) report(g *guard, o outcome, as, hint string) {
 		as += fmt.Sprintf(" through listener %q and", o.listener.Name)
 	}
 	by := o.rule.Config
-	s.note(g, hint, fmt.Sprintf("%s reaches pool %q%s by the route on line %s, %s", o.request, s.missedBy(g, o), as, config.LineIn(by.File, by.Line), without))
+	s.note(g, hint, fmt.Sprintf("%s reaches pool %q%s by the route on line %s, %s",
+		o.request, s.missedBy(g, o), as, config.LineIn(by.File, by.Line), without))
 }
 
 func (s *search) note(g *guard, hint, message string) {

@@ -218,8 +218,10 @@ func TestTheSearchReachesTheLastOfTenThousandRoutes(t *testing.T) {
 	testenv.SkipIfShort(t)
 	var routes []string
 	for i := range 2500 {
-		routes = append(routes, fmt.Sprintf("match: { host: h%d.example, path: ~^/a/ }, DENY", i), fmt.Sprintf("match: { host: h%d.example }, OPEN", i),
-			fmt.Sprintf("match: { host: one.example, path: /p%d/login }, OPEN", i), fmt.Sprintf("match: { host: one.example, path: /p%d }, DENY", i))
+		routes = append(routes, fmt.Sprintf("match: { host: h%d.example, path: ~^/a/ }, DENY", i),
+			fmt.Sprintf("match: { host: h%d.example }, OPEN", i),
+			fmt.Sprintf("match: { host: one.example, path: /p%d/login }, OPEN", i),
+			fmt.Sprintf("match: { host: one.example, path: /p%d }, DENY", i))
 	}
 	notes := find(t, append(routes, "match: { host: h7.example, method: PUT }, DENY")...)
 	if len(notes) != 1 || !strings.HasPrefix(notes[0].Message, "PUT http://h7.example/ ") {

@@ -63,7 +63,8 @@ func (s *search) follow(first *route.Rule, r request) (message, hint string) {
 	}
 	for range maxRedirects {
 		if o.rule == nil && s.isDeadEnd(first, o) {
-			return fmt.Sprintf("this route redirects %s to itself, and no other route serves it", o.location()), "add a route for that URL, or redirect to another one"
+			return fmt.Sprintf("this route redirects %s to itself, and no other route serves it",
+				o.location()), "add a route for that URL, or redirect to another one"
 		}
 		next, ok := s.redirected(o)
 		if !ok {
@@ -105,7 +106,9 @@ func redirects(rule *route.Rule) bool {
 	if rule == nil || rule.Config.Redirect == nil && fixedLocation(rule.Config.Respond) == "" {
 		return false
 	}
-	return !slices.ContainsFunc(rule.Config.Filters, func(f config.FilterSpec) bool { return strings.Contains(strings.ToLower(f.Settings()), "set-cookie") })
+	return !slices.ContainsFunc(rule.Config.Filters, func(f config.FilterSpec) bool {
+		return strings.Contains(strings.ToLower(f.Settings()), "set-cookie")
+	})
 }
 
 func fixedLocation(r *config.Respond) (location string) {

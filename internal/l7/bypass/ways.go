@@ -117,7 +117,8 @@ func (s *search) otherPaths() {
 			}
 			if pools := poolsOf(by); len(pools) > 0 && !slices.ContainsFunc(pools, known) {
 				s.notes = append(s.notes, s.config.NoteAt(own,
-					fmt.Sprintf("%s reaches pool %q by the route on line %s, because this host has no route for its other paths", r, pools[0], config.LineIn(by.File, by.Line)),
+					fmt.Sprintf("%s reaches pool %q by the route on line %s, because this host has no route for its other paths",
+						r, pools[0], config.LineIn(by.File, by.Line)),
 					fmt.Sprintf("add a last route for host %q with respond: { status: 404 }; or with that pool", host)))
 				break
 			}
@@ -132,7 +133,8 @@ func (s *search) otherListeners(g *guard) {
 	}
 	for _, r := range s.stopped(g, g.match.Paths()) {
 		for _, r.listener = range s.listeners {
-			if o := s.send(r); s.missedBy(g, o) != "" && len(o.rule.Config.Match.Listener) == 0 && !slices.ContainsFunc(r.listener.Filters, isCheck) {
+			if o := s.send(r); s.missedBy(g, o) != "" && len(o.rule.Config.Match.Listener) == 0 &&
+				!slices.ContainsFunc(r.listener.Filters, isCheck) {
 				s.report(g, o, "", "remove listener here; or give that route its listeners")
 				return
 			}
@@ -163,7 +165,8 @@ func (s *search) futileCondition(g *guard) {
 
 func treatAlike(a, b *config.Route) bool {
 	same := func(x, y config.FilterSpec) bool { return x.String() == y.String() }
-	return len(b.Match.Method)+len(b.Match.Client) == 0 && a.Name == b.Name && a.Timeout == b.Timeout && reflect.DeepEqual(a.Retry, b.Retry) &&
+	return len(b.Match.Method)+len(b.Match.Client) == 0 && a.Name == b.Name && a.Timeout == b.Timeout &&
+		reflect.DeepEqual(a.Retry, b.Retry) &&
 		slices.Equal(a.Split, b.Split) && slices.EqualFunc(a.Filters, b.Filters, same)
 }
 

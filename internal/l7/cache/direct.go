@@ -89,7 +89,8 @@ func (f *fetch) takeDirect(res *l7.Response) {
 // rest directly. Other requests fetch the rest for themselves (resume.go).
 func (f *fetch) stopStoring() {
 	r, stored := f.requester(), f.size-int64(len(f.pending))
-	if r == nil || !r.Body.active || r.Body.lost || !r.readsOwnFetch() || r.Body.held.done || r.Body.held.at < stored || r.Body.sent.compares {
+	if r == nil || !r.Body.active || r.Body.lost || !r.readsOwnFetch() || r.Body.held.done || r.Body.held.at < stored ||
+		r.Body.sent.compares {
 		f.breakOff()
 		return
 	}

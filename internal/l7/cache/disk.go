@@ -77,7 +77,10 @@ func (m *sharedMemory) storeDisks() ([]cachestore.Disk, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read the size of a cache disk: %w", err)
 		}
-		out = append(out, cachestore.Disk{Name: d.File.Name(), File: cachedisk.OSFile{File: d.File}, Size: info.Size(), Timeout: d.Timeout, Report: m.reportDisk(d.File.Name())})
+		out = append(out, cachestore.Disk{
+			Name: d.File.Name(), File: cachedisk.OSFile{File: d.File}, Size: info.Size(), Timeout: d.Timeout,
+			Report: m.reportDisk(d.File.Name()),
+		})
 	}
 	return out, nil
 }
@@ -123,12 +126,17 @@ func diskSamples(disks []cachestore.DiskStats) (out []stats.Sample) {
 	for _, s := range disks {
 		disk := s.Name
 		reads := func(result string, e cachedisk.Event) stats.Sample {
-			return stats.Sample{Name: "lbd_cache_disk_reads_total", Labels: []string{"disk", disk, "result", result}, Value: float64(s.Count(e))}
+			return stats.Sample{
+				Name: "lbd_cache_disk_reads_total", Labels: []string{"disk", disk, "result", result}, Value: float64(s.Count(e)),
+			}
 		}
 		bytes := func(direction string, e cachedisk.Event) stats.Sample {
-			return stats.Sample{Name: "lbd_cache_disk_bytes_total", Labels: []string{"disk", disk, "direction", direction}, Value: float64(s.Count(e))}
+			return stats.Sample{
+				Name: "lbd_cache_disk_bytes_total", Labels: []string{"disk", disk, "direction", direction}, Value: float64(s.Count(e)),
+			}
 		}
-		out = append(out, reads("found", cachedisk.Reads), reads("replaced", cachedisk.Damaged), reads("busy", cachedisk.Busy), reads("slow", cachedisk.Slow),
+		out = append(out, reads("found", cachedisk.Reads), reads("replaced", cachedisk.Damaged),
+			reads("busy", cachedisk.Busy), reads("slow", cachedisk.Slow),
 			bytes("read", cachedisk.ReadBytes), bytes("write", cachedisk.WriteBytes),
 			stats.Sample{Name: "lbd_cache_disk_errors_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Failed))},
 			stats.Sample{Name: "lbd_cache_disk_dropped_total", Labels: []string{"disk", disk}, Value: float64(s.Count(cachedisk.Dropped))})

@@ -14,7 +14,8 @@ import (
 func TestADiskThatCannotBeOpenedIsReported(t *testing.T) {
 	dir := t.TempDir()
 	good, bad := filepath.Join(dir, "good"), filepath.Join(dir, "none", "bad")
-	document, err := config.Parse([]byte("cache: { disk: [ { file: "+bad+", size: 256MiB }, { file: "+good+", size: 256MiB } ] }\n"+pool("127.0.0.1:1")), config.Options{})
+	document, err := config.Parse([]byte("cache: { disk: [ { file: "+bad+", size: 256MiB }, { file: "+good+
+		", size: 256MiB } ] }\n"+pool("127.0.0.1:1")), config.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -54,7 +54,9 @@ func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 		i.err = errNoListener
 		return i
 	}
-	req := &l7.Request{Method: q.Method, Scheme: q.Scheme, Host: q.Host, Target: q.Target, Version: l7.HTTP11, Listener: q.Listener, Client: q.Client}
+	req := &l7.Request{
+		Method: q.Method, Scheme: q.Scheme, Host: q.Host, Target: q.Target, Version: l7.HTTP11, Listener: q.Listener, Client: q.Client,
+	}
 	for _, name := range slices.Sorted(maps.Keys(q.Header)) {
 		req.Header.Add(name, q.Header[name])
 	}
@@ -111,8 +113,9 @@ func (r *Reader) explain(i *inquiry) {
 		i.answer(telemetry.CacheJoined, "another request is fetching the response, and this one waits for it")
 	case cachestore.Refused:
 		reason, until, _ := r.cache.Store.Refusal(r.key)
-		i.pass(httpcache.Reason(reason), fmt.Sprintf("%s. Requests for the URL pass until %s, or until the backend sends a response that can be stored",
-			httpcache.Reason(reason).Explain(), until.UTC().Format(time.TimeOnly+" UTC")))
+		i.pass(httpcache.Reason(reason),
+			fmt.Sprintf("%s. Requests for the URL pass until %s, or until the backend sends a response that can be stored",
+				httpcache.Reason(reason).Explain(), until.UTC().Format(time.TimeOnly+" UTC")))
 	default:
 		r.explainMiss(i)
 	}
@@ -131,15 +134,19 @@ func (r *Reader) explainStored(i *inquiry, o cachestore.Object, state cachestore
 	case use == httpcache.Fresh:
 		i.answer(telemetry.CacheHit, fmt.Sprintf("the stored response is fresh for another %d s", ttl))
 	case use == httpcache.Stale:
-		i.answer(telemetry.CacheStale, fmt.Sprintf("the stored response is stale for %d s, within its %d s of stale-while-revalidate: it is served while the cache gets a new one", -ttl, r.stored.StaleRevalidate))
+		i.answer(telemetry.CacheStale,
+			fmt.Sprintf("the stored response is stale for %d s, within its %d s of stale-while-revalidate: "+
+				"it is served while the cache gets a new one", -ttl, r.stored.StaleRevalidate))
 	case r.mayUseOnError(i.now):
 		i.answer(telemetry.CacheStale, fmt.Sprintf("the stored response is stale for %d s, and the backend failed a moment ago", -ttl))
 	case state == cachestore.Filling:
 		i.pass(httpcache.NoLifetime, "the response that is being fetched is stale already")
 	case ttl > 0:
-		i.answer(telemetry.CacheRefreshed, "the client demands a new response (Cache-Control), so the backend has to confirm or replace the stored one")
+		i.answer(telemetry.CacheRefreshed,
+			"the client demands a new response (Cache-Control), so the backend has to confirm or replace the stored one")
 	default:
-		i.answer(telemetry.CacheRefreshed, fmt.Sprintf("the stored response is stale for %d s, so the backend has to confirm or replace it", -ttl))
+		i.answer(telemetry.CacheRefreshed,
+			fmt.Sprintf("the stored response is stale for %d s, so the backend has to confirm or replace it", -ttl))
 	}
 }
 
@@ -155,7 +162,8 @@ func (r *Reader) explainMiss(i *inquiry) {
 		i.out.Reason = httpcache.Reason(reason).String()
 	} else if r.cache.streak.Load() >= LongStreak {
 		last := httpcache.Reason(r.cache.last.Load())
-		text = fmt.Sprintf("no response is stored. The last %d responses of the route could not be stored (%s), so only one of %d requests makes the cache fetch a response",
+		text = fmt.Sprintf("no response is stored. The last %d responses of the route could not be stored (%s), "+
+			"so only one of %d requests makes the cache fetch a response",
 			LongStreak, last, sampledMisses)
 		i.out.Reason = last.String()
 	}
@@ -211,13 +219,15 @@ func (i *inquiry) add(o cachestore.Object, state cachestore.State, base []byte) 
 		Selected: bytes.Equal(o.Key(), i.own), Pool: parts[1], Key: parts[3:], Vary: variantText(o.Head()),
 		Status: int(r.stored.Status), Length: o.Length(), Complete: state == cachestore.Whole, Hits: o.Hits(), Fetched: o.Fetched().UTC(),
 		ETag: fields.Get("etag"), LastModified: fields.Get("last-modified"),
-		Age: r.stored.Age(i.now), TTL: r.stored.TTL(i.now), StaleRevalidate: int64(r.stored.StaleRevalidate), StaleError: int64(r.stored.StaleError),
+		Age: r.stored.Age(i.now), TTL: r.stored.TTL(i.now), StaleRevalidate: int64(r.stored.StaleRevalidate),
+		StaleError: int64(r.stored.StaleError),
 	}
 	if out.Length < 0 && out.Complete {
 		out.Length = o.Size()
 	}
 	out.StoredBytes, out.StoredSlices, out.Slices = o.Stored()
-	out.Tags = slices.DeleteFunc(httpcache.AppendTags(nil, origin, r.fields), func(tag string) bool { return strings.HasPrefix(tag, origin+" ") })
+	out.Tags = slices.DeleteFunc(httpcache.AppendTags(nil, origin, r.fields),
+		func(tag string) bool { return strings.HasPrefix(tag, origin+" ") })
 	i.out.Stored = append(i.out.Stored, out)
 }
 

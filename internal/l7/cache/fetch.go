@@ -220,7 +220,9 @@ func (f *fetch) RunLater() {
 
 func (f *fetch) begin() {
 	t := f.thread
-	r := engine.Internal{Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total}
+	r := engine.Internal{
+		Kind: engine.KindFetch, Request: &f.request, Parent: f.parent, Deadline: t.Loop.Now() + f.route.Config.Timeout.Total,
+	}
 	f.owner.node = f.selectOwner()
 	if f.owner.node != nil {
 		f.addressOwner(&r)

@@ -12,7 +12,9 @@ import (
 )
 
 func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
-	o := httpcache.Object{Born: 1, Date: 2, Modified: 3, Lifetime: 4, StaleRevalidate: 5, StaleError: 6, Status: 200, Immutable: true, BornStale: true}
+	o := httpcache.Object{
+		Born: 1, Date: 2, Modified: 3, Lifetime: 4, StaleRevalidate: 5, StaleError: 6, Status: 200, Immutable: true, BornStale: true,
+	}
 	s := &stock.CacheSettings{TTL: time.Hour, Headers: []string{"x-tenant"}, Cookies: []string{"language"}}
 	golden.Check(t,
 		golden.Stable("heads.json", map[string][]byte{
@@ -20,6 +22,7 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 			"vary":     (&varyRecord{names: []byte("accept"), hashes: []uint64{1, 2}, composed: true}).encode(),
 		}),
 		golden.Stable(fmt.Sprintf("rules-%d.json", rulesVersion), []string{rulesOf(s), shapeOf(s, nil, nil)}),
-		golden.Stable("nodes.json", []string{methodInvalidate, NodeQuery{Key: []byte("key"), rules: "rules", identified: true, reload: true}.Encode()}),
+		golden.Stable("nodes.json",
+			[]string{methodInvalidate, NodeQuery{Key: []byte("key"), rules: "rules", identified: true, reload: true}.Encode()}),
 	)
 }

@@ -123,5 +123,6 @@ func isAddressField(name string) bool {
 var urlFields = httpfield.ByLength("x-scheme", "x-url-scheme", "front-end-https", "x-script-name", "x-original-uri")
 
 func isURLField(name string) bool {
-	return len(name) < len(urlFields) && slices.ContainsFunc(urlFields[len(name)], func(field string) bool { return httpfield.MatchesCGI(name, field) })
+	return len(name) < len(urlFields) &&
+		slices.ContainsFunc(urlFields[len(name)], func(field string) bool { return httpfield.MatchesCGI(name, field) })
 }

@@ -71,7 +71,9 @@ func (r *Reader) invalidateOwnURLs() {
 // invalidateRouted routes target as if the client had requested it, and invalidates the URL that the backend would get.
 func (r *Reader) invalidateRouted(target string) {
 	req := r.x.Session.Request
-	q := api.CacheQuery{Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: r.x.Session.Scheme(), Host: req.HostOrLocal(), Target: target}
+	q := api.CacheQuery{
+		Listener: req.Listener, Client: req.Client, Method: "GET", Scheme: r.x.Session.Scheme(), Host: req.HostOrLocal(), Target: target,
+	}
 	if url := r.thread.inquire(&q).out.URL; url != "" {
 		r.invalidate(cachestore.URLName([]byte(url)))
 	}

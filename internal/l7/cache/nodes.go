@@ -28,7 +28,8 @@ const rulesVersion = 2
 
 // rulesOf returns the digest of the settings that decide whether a response is stored, and how long.
 func rulesOf(s *stock.CacheSettings) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d %d %t %d %d %d", rulesVersion, s.TTL, s.Heuristic, s.StaleRevalidate, s.StaleError, s.MaxObject))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %d %t %d %d %d",
+		rulesVersion, s.TTL, s.Heuristic, s.StaleRevalidate, s.StaleError, s.MaxObject))
 	return hex.EncodeToString(sum[:8])
 }
 

@@ -79,7 +79,8 @@ func (f *fetch) addressOwner(r *engine.Internal) {
 	b := f.owner.node.Backend
 	r.Route, r.Pool, r.Backend = f.cache.ownerRoute, b.Pool, b
 	f.request.Header.Del(peers.Field) // a client may have sent one
-	f.request.Header.Add(peers.Field, NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
+	f.request.Header.Add(peers.Field,
+		NodeQuery{Key: f.key[:f.urlEnd], rules: f.cache.rules, identified: f.query.Identified, reload: f.query.Reload}.Encode())
 	f.parsed = nil
 	f.owner.silent = true
 	f.thread.Loop.Set(&f.timer, f.thread.cache.OwnerWait, f)

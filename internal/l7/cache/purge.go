@@ -155,7 +155,8 @@ func (ca *Cache) askForEdits(ctx context.Context, v *engine.View, urls []keyURL)
 	case edited := <-done:
 		return edited, nil
 	case <-ctx.Done():
-		return nil, fmt.Errorf("purge %s as the filters edit it: the event loop does not respond: %w", urls[0].origin()+urls[0].target, ctx.Err())
+		return nil, fmt.Errorf("purge %s as the filters edit it: the event loop does not respond: %w",
+			urls[0].origin()+urls[0].target, ctx.Err())
 	}
 }
 
@@ -166,7 +167,9 @@ func (t *thread) editedURLs(v *engine.View, u keyURL) (urls []string) {
 		if l.Index == nil || l.ForNodes() {
 			continue
 		}
-		if i := t.inquire(&api.CacheQuery{Listener: name, Method: "GET", Scheme: u.scheme, Host: u.host, Target: u.target}); i.out.URL != "" {
+		if i := t.inquire(&api.CacheQuery{
+			Listener: name, Method: "GET", Scheme: u.scheme, Host: u.host, Target: u.target,
+		}); i.out.URL != "" {
 			urls = append(urls, i.out.URL)
 		}
 	}

@@ -49,7 +49,8 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	if size := store.Stats().Size / minBodies; r.limit == 0 || size < r.limit {
 		r.limit = size
 	}
-	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate, StaleError: s.StaleError, MaxObject: r.limit,
+	r.policy = httpcache.Policy{TTL: s.TTL, Heuristic: s.Heuristic, StaleRevalidate: s.StaleRevalidate,
+		StaleError: s.StaleError, MaxObject: r.limit,
 		KeyFields: s.Headers, KeyCookies: s.Cookies}
 	r.partial = r.policy
 	r.partial.MaxObject = s.MaxObject
@@ -85,7 +86,9 @@ func selectsResponse(f *engine.Filter) bool {
 }
 
 // BuildStage builds the RouteCache for the filter at index at. It returns nil if that filter is not a cache.
-func (ca *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engine.Filter, at int, files *certs.Files) (engine.Stage, error) {
+func (ca *Cache) BuildStage(
+	cfg *config.Config, c *config.Route, filters []engine.Filter, at int, files *certs.Files,
+) (engine.Stage, error) {
 	if filters[at].Cache == nil {
 		return nil, nil
 	}
@@ -94,7 +97,8 @@ func (ca *Cache) BuildStage(cfg *config.Config, c *config.Route, filters []engin
 			return nil, fmt.Errorf("filters[%d]: %s picks backends, so it must be after cache", i, filters[i].Name)
 		}
 		if filters[i].Blocking && filters[i].Upstream != nil {
-			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache", i, filters[i].Name)
+			return nil, fmt.Errorf("filters[%d]: the function Upstream of %s may block, so the filter must be after cache",
+				i, filters[i].Name)
 		}
 	}
 	for i := at + 1; i < len(filters); i++ {

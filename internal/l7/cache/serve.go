@@ -193,7 +193,8 @@ func (r *Reader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
 		h.Add("Age", r.textFrom(from))
 	}
 	if r.cache.settings.Status {
-		h.Add("Cache-Status", r.status(&httpcache.CacheStatus{HasTTL: true, TTL: r.stored.TTL(now), Stored: r.result == telemetry.CacheMiss}))
+		h.Add("Cache-Status",
+			r.status(&httpcache.CacheStatus{HasTTL: true, TTL: r.stored.TTL(now), Stored: r.result == telemetry.CacheMiss}))
 	}
 	r.response.Header = h
 	r.cache.protectDroppedCookies(r.x.Session.Request, &r.response)

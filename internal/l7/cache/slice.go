@@ -230,7 +230,9 @@ func (f *fetch) hasPart(res *l7.Response) bool {
 // mayStorePart applies the policy to a 206 for a stored response. After If-Range, a 206 may lack the
 // fields that the stored response has (RFC 9110 section 15.3.7).
 func (f *fetch) mayStorePart(res *l7.Response, now time.Time) bool {
-	whole := httpcache.Response{Status: 200, Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Length: f.total, Asked: f.since, Received: now}
+	whole := httpcache.Response{
+		Status: 200, Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Length: f.total, Asked: f.since, Received: now,
+	}
 	_, reason := f.cache.partial.Store(&f.query, &whole)
 	return reason == httpcache.None
 }

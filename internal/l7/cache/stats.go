@@ -112,7 +112,9 @@ func (ca *Cache) Samples() []stats.Sample {
 // memorySamples are the metrics of the memory, which all workers share.
 func memorySamples(s cachestore.Stats) []stats.Sample {
 	memory := func(state string, bytes int64) stats.Sample {
-		return stats.Sample{Name: "lbd_cache_memory_bytes", Labels: []string{"state", state}, Gauge: true, Shared: true, Value: float64(bytes)}
+		return stats.Sample{
+			Name: "lbd_cache_memory_bytes", Labels: []string{"state", state}, Gauge: true, Shared: true, Value: float64(bytes),
+		}
 	}
 	return []stats.Sample{
 		memory("free", s.Free), memory("main", s.Main), memory("new", s.Newcomers), memory("retired", s.Retired),

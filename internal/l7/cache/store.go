@@ -184,7 +184,9 @@ func (f *fetch) confirm(res *l7.Response, now time.Time) {
 		return
 	}
 	f.count(fetchConfirmed)
-	updated := httpcache.Response{Status: int(f.object.Status), Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Asked: f.since, Received: now}
+	updated := httpcache.Response{
+		Status: int(f.object.Status), Fields: httpcache.AppendUpdated(nil, f.stored, res.Header), Asked: f.since, Received: now,
+	}
 	object, reason := f.cache.policy.Store(&f.query, &updated)
 	old := f.claim.Old()
 	if reason != httpcache.None {

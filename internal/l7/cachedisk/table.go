@@ -77,7 +77,8 @@ func (d *Disk) readTable(segment uint64) (table, error) {
 		return table{}, ErrDamaged
 	}
 	for p = p[tableHeader:]; len(p) > 0; p = p[entrySize:] {
-		t.entries = append(t.entries, entry{binary.LittleEndian.Uint64(p), binary.LittleEndian.Uint32(p[8:]), binary.LittleEndian.Uint32(p[12:]), 0})
+		t.entries = append(t.entries,
+			entry{binary.LittleEndian.Uint64(p), binary.LittleEndian.Uint32(p[8:]), binary.LittleEndian.Uint32(p[12:]), 0})
 	}
 	return t, nil
 }

@@ -101,7 +101,8 @@ func TestKilledProcessesLeaveNoWrongByte(t *testing.T) {
 	wantAllKeysFree(t, s)
 	stats := s.Stats()
 	t.Logf("%d kills, %d reads, %d objects written, %d followed, %d read under a late pin, %d sent by sendfile, %d slices gone, %d objects evicted, %d MB copied on, %d read from the disk",
-		kills, shared.reads.Load(), shared.writes.Load(), shared.follows.Load(), shared.pinned.Load(), shared.sent.Load(), shared.gone.Load(), stats.EvictedObjects, stats.CopiedBytes>>20, shared.restored.Load())
+		kills, shared.reads.Load(), shared.writes.Load(), shared.follows.Load(), shared.pinned.Load(),
+		shared.sent.Load(), shared.gone.Load(), stats.EvictedObjects, stats.CopiedBytes>>20, shared.restored.Load())
 	if shared.reads.Load() == 0 || shared.writes.Load() == 0 || stats.EvictedObjects == 0 || shared.restored.Load() == 0 {
 		t.Error("the processes did not read, write, evict and use the disk")
 	}
@@ -222,7 +223,10 @@ func runChild(number int) error {
 		return err
 	}
 	random := rand.New(rand.NewPCG(uint64(os.Getpid()), uint64(time.Now().UnixNano())))
-	c := &worker{s: s, w: s.NewWriter(), shared: shared, random: random, zipf: rand.NewZipf(random, 1.01, 500, childKeys-1), buffer: make([]byte, 4*SliceSize)}
+	c := &worker{
+		s: s, w: s.NewWriter(), shared: shared, random: random, zipf: rand.NewZipf(random, 1.01, 500, childKeys-1),
+		buffer: make([]byte, 4*SliceSize),
+	}
 	for shared.stop.Load() == 0 {
 		if err := c.step(int(c.zipf.Uint64())); err != nil {
 			return err

@@ -68,7 +68,10 @@ type disk struct {
 // openDisks starts the use of the disks. It does not wait for them.
 func (s *Store) openDisks(disks []Disk) {
 	for i, o := range disks[:min(len(disks), MaxDisks)] {
-		d := &disk{name: o.Name, timeout: o.Timeout, s: s, number: uint64(i), shared: &s.header.disks[i], seed: s.header.seed, memory: s.header.first}
+		d := &disk{
+			name: o.Name, timeout: o.Timeout, s: s, number: uint64(i), shared: &s.header.disks[i],
+			seed: s.header.seed, memory: s.header.first,
+		}
 		d.Disk = cachedisk.Open(o.File, cachedisk.Options{
 			Size: o.Size, Timeout: o.Timeout, Next: d.next, Replaced: d.replaced, Report: o.Report})
 		s.disks = append(s.disks, d)

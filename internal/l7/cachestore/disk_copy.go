@@ -122,7 +122,8 @@ func pack(batch *cachedisk.Batch, o Object) bool {
 		return false
 	}
 	checked := o.r.checked.Load() // before the expiry, as in copyOn
-	words := [packedWords]uint64{o.shape.lengths(), o.r.version, uint64(o.r.fetched), uint64(o.r.length), uint64(o.r.size.Load()), checked, uint64(o.r.expires.Load()), o.s.diskMark(o)}
+	words := [packedWords]uint64{o.shape.lengths(), o.r.version, uint64(o.r.fetched), uint64(o.r.length),
+		uint64(o.r.size.Load()), checked, uint64(o.r.expires.Load()), o.s.diskMark(o)}
 	for i, word := range words {
 		binary.LittleEndian.PutUint64(p[i*8:], word)
 	}

@@ -109,7 +109,9 @@ func readInherited(f cachedisk.File) *inherited {
 	if _, err := f.ReadAt(h.bytes(), 0); err != nil || !h.valid() {
 		return nil
 	}
-	in := &inherited{seed: h.seed, orders: make([]order, ringSize), since: make(sinceTable, diskSinceBuckets), outbox: readOutbox(f, h.seed)}
+	in := &inherited{
+		seed: h.seed, orders: make([]order, ringSize), since: make(sinceTable, diskSinceBuckets), outbox: readOutbox(f, h.seed),
+	}
 	if _, err := f.ReadAt(in.since.bytes(), diskSincePlace); err != nil || in.since.last() > timeMask-timeMask/16 {
 		return nil // a damaged time would let the clock overflow
 	}

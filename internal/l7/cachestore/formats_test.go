@@ -16,7 +16,8 @@ func TestReleasedFormatsKeepTheirMeaning(t *testing.T) {
 		golden.Format{Name: fmt.Sprintf("memory-%d.gz", Layout), Write: image(false), Read: readImage(false)},
 		golden.Format{Name: fmt.Sprintf("disk-%d.gz", diskLayout), Write: image(true), Read: readImage(true)},
 		golden.Stable(fmt.Sprintf("layout-%d.json", Layout), map[string]any{
-			"parts": fmt.Sprint(arrange(MinSize)), "header": golden.Offsets[header](), "record": golden.Offsets[record](), "order": golden.Offsets[order](),
+			"parts": fmt.Sprint(arrange(MinSize)), "header": golden.Offsets[header](), "record": golden.Offsets[record](),
+			"order":   golden.Offsets[order](),
 			"process": golden.Offsets[process](), "disk": golden.Offsets[diskState](), "peer": golden.Offsets[peer](),
 		}),
 	)

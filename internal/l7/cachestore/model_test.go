@@ -73,7 +73,10 @@ func (m *model) key(n int) string { return fmt.Sprintf("https://%d.example/%d", 
 // content draws an object and writes it.
 func (m *model) content(t *rapid.T, f *Fill) modelObject {
 	size := rapid.OneOf(rapid.IntRange(0, 2000), rapid.IntRange(0, 3*SliceSize)).Draw(t, "size")
-	o := modelObject{head: rapid.StringN(0, 20, -1).Draw(t, "head"), tag: rapid.SampledFrom([]string{"red", "blue"}).Draw(t, "tag"), expires: m.clock.Add(time.Hour), sure: true}
+	o := modelObject{
+		head: rapid.StringN(0, 20, -1).Draw(t, "head"), tag: rapid.SampledFrom([]string{"red", "blue"}).Draw(t, "tag"),
+		expires: m.clock.Add(time.Hour), sure: true,
+	}
 	o.body = bodyOf(o.head+o.tag, size)
 	meta := Meta{Length: int64(size), Expires: o.expires, Tags: []uint64{f.w.s.Tag([]byte(o.tag))}}
 	if rapid.Bool().Draw(t, "unknown length") {

@@ -96,7 +96,8 @@ func (s *Store) inUse(now time.Time) func(segment uint32) bool {
 		}
 	}
 	return func(segment uint32) bool {
-		return isValid(s.kept[segment].Load(), now) || slices.ContainsFunc(pins, func(p []atomic.Uint32) bool { return p[segment].Load() != 0 })
+		return isValid(s.kept[segment].Load(), now) ||
+			slices.ContainsFunc(pins, func(p []atomic.Uint32) bool { return p[segment].Load() != 0 })
 	}
 }
 

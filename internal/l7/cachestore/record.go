@@ -113,7 +113,9 @@ func (s *Store) object(segment uint32, at int64) (Object, bool) {
 }
 
 func (s *Store) objectAt(segment uint32, at int64, shape shape, inline uint32) Object {
-	return Object{s: s, r: s.record(segment, at), at: s.parts.data + int64(segment)*segmentSize + at, shape: shape, inline: inline, segment: segment}
+	return Object{
+		s: s, r: s.record(segment, at), at: s.parts.data + int64(segment)*segmentSize + at, shape: shape, inline: inline, segment: segment,
+	}
 }
 
 // Release allows the store to reuse the memory of the object.

@@ -48,7 +48,10 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 		if err != nil {
 			return nil, fmt.Errorf("answer the ACME challenge for %s: %w", name, err)
 		}
-		all.tls[serverNameOf(name)] = &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{ACMETLS}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
+		all.tls[serverNameOf(name)] = &tls.Config{
+			Certificates: []tls.Certificate{certificate}, NextProtos: []string{ACMETLS}, MinVersion: tls.VersionTLS12,
+			SessionTicketsDisabled: true,
+		}
 	}
 	for _, name := range answers.Domains {
 		all.names[name] = true
@@ -106,7 +109,8 @@ func challengeCertificate(name, authorization string) (tls.Certificate, error) {
 		return tls.Certificate{}, err
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), DNSNames: []string{name}, NotBefore: time.Now().Add(-24 * time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+		SerialNumber: big.NewInt(1), DNSNames: []string{name}, NotBefore: time.Now().Add(-24 * time.Hour),
+		NotAfter:        time.Now().Add(24 * time.Hour),
 		ExtraExtensions: []pkix.Extension{{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 1, 31}, Critical: true, Value: value}},
 	}
 	if ip := net.ParseIP(name); ip != nil {

@@ -55,7 +55,8 @@ func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) 
 	now, options := time.Now(), s.verifyOptions()
 	isStale := func(chain []*x509.Certificate) bool {
 		toRoot, err := chain[len(chain)-1].Verify(options) // for a member of the pool, this is a look-up
-		return err != nil || len(toRoot[0]) > 1 || slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return now.After(c.NotAfter) })
+		return err != nil || len(toRoot[0]) > 1 ||
+			slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return now.After(c.NotAfter) })
 	}
 	if !slices.ContainsFunc(verified, isStale) {
 		return verified, nil
@@ -82,7 +83,8 @@ func (s *Server) AdmitsSame(other *Server) bool {
 	if s == nil || other == nil {
 		return s == other
 	}
-	return s.clientFiles == other.clientFiles && s.config.ClientAuth == other.config.ClientAuth && s.config.MinVersion == other.config.MinVersion
+	return s.clientFiles == other.clientFiles && s.config.ClientAuth == other.config.ClientAuth &&
+		s.config.MinVersion == other.config.MinVersion
 }
 
 // verifyClients makes the listener request client certificates.

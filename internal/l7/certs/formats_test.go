@@ -54,7 +54,8 @@ func readTicket(t *testing.T, text []byte) {
 		if session == nil {
 			t.Fatal("the ticket resumes no session: ", err)
 		}
-		if parts := golden.Must(splitSession(session)); len(parts.chains) == 0 || golden.Must(parts.sent())[0].Subject.CommonName != "alice" {
+		if parts := golden.Must(splitSession(session)); len(parts.chains) == 0 ||
+			golden.Must(parts.sent())[0].Subject.CommonName != "alice" {
 			t.Error("the session lacks the client's certificate or its chain")
 		}
 	})

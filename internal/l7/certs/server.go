@@ -84,7 +84,9 @@ func Fixed(c *tls.Config) *Server {
 }
 
 // Accept starts a handshake, as tlsconn.Accept describes.
-func (s *Server) Accept(l *loop.Loop, gates *tlsconn.Gates, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error)) *tlsconn.Conn {
+func (s *Server) Accept(
+	l *loop.Loop, gates *tlsconn.Gates, raw *loop.Conn, takeOver bool, owner fairshare.Client, done func(error),
+) *tlsconn.Conn {
 	var value any = s
 	if s.Names.hasAddresses {
 		local, _ := loop.LocalAddr(raw.FD()) // without it, the client gets the default certificate

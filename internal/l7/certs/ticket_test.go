@@ -18,7 +18,8 @@ func TestATicketWithoutChainsEndsWithAnyCertificateOfItsChain(t *testing.T) {
 			issuer := root.Intermediate("issuer") // valid for a day
 			s := &Server{config: &tls.Config{ClientCAs: root.Pool()}, ticketConfig: new(tls.Config)}
 			head := slices.Concat([]byte{3, 4, 1, 0x13, 1}, make([]byte, 8), []byte{1, 42}, make([]byte, 3+2)) // of a server with TLS 1.3
-			session, err := sessionParts{head: head}.join([]*x509.Certificate{issuer.Issue(validity, "me").TLS().Leaf, issuer.Certificate}, nil)
+			session, err := sessionParts{head: head}.join([]*x509.Certificate{issuer.Issue(validity, "me").TLS().Leaf,
+				issuer.Certificate}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -90,7 +90,8 @@ func (q *rateCheck) addOwners(c *peers.Set, now time.Duration) {
 }
 
 func (q *rateCheck) addOwner(n *peers.Node) {
-	i, known := slices.BinarySearchFunc(q.owners[:q.count], n.Name, func(o *peers.Node, name string) int { return strings.Compare(o.Name, name) })
+	i, known := slices.BinarySearchFunc(q.owners[:q.count], n.Name,
+		func(o *peers.Node, name string) int { return strings.Compare(o.Name, name) })
 	if !known {
 		copy(q.owners[i+1:], q.owners[i:q.count])
 		q.owners[i] = n

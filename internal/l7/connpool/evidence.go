@@ -119,7 +119,8 @@ func (t *trend) add(r Response, now, lastFast, usual time.Duration) bool {
 	last.ended = now
 	t.current = group{began: now}
 	switch {
-	case t.first.count == 0, last.second < t.step.second*4/5, last.second < t.first.second, t.steps == 0 && now-t.first.ended > 10*last.second:
+	case t.first.count == 0, last.second < t.step.second*4/5, last.second < t.first.second,
+		t.steps == 0 && now-t.first.ended > 10*last.second:
 		t.first, t.step, t.steps, t.responses, t.usual = last, last, 0, 0, usual
 	case last.second >= t.step.second*5/4 && last.load() > t.step.load():
 		t.step = last

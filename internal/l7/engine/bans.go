@@ -141,7 +141,8 @@ type banRule struct {
 
 func (en *Engine) banRules(c *config.Config) (all []banRule) {
 	for _, r := range c.Protect.Ban {
-		all = append(all, banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil), netlist.Of(slices.Clone(c.Protect.Allow))})
+		all = append(all,
+			banRule{r, en.Limits.Counts("protect ban "+r.Name+" "+r.Within.String(), nil), netlist.Of(slices.Clone(c.Protect.Allow))})
 	}
 	return all
 }

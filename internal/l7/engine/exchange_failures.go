@@ -36,7 +36,8 @@ func (x *Exchange) recordFailure(o *telemetry.Record) {
 // IsMalformed reports whether a reason means that the request violates HTTP.
 func IsMalformed(reason lb.Reason) bool {
 	switch reason {
-	case lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected, lb.NotImplemented, lb.ExpectRejected:
+	case lb.BadRequest, lb.BadFraming, lb.HeadTooLarge, lb.URITooLong, lb.MethodRejected, lb.VersionRejected,
+		lb.NotImplemented, lb.ExpectRejected:
 		return true
 	}
 	return false
@@ -69,7 +70,10 @@ func (x *Exchange) failedRequest(cause stats.Cause) stats.FailedRequest {
 	if x.client.IsValid() && x.client != client.Addr().Unmap() {
 		client = netip.AddrPortFrom(x.client, 0)
 	}
-	return stats.FailedRequest{Time: x.Thread.Loop.Time(), Listener: req.Listener, Client: client, Method: req.Method, Host: req.Host, Path: req.Target, Cause: cause}
+	return stats.FailedRequest{
+		Time: x.Thread.Loop.Time(), Listener: req.Listener, Client: client, Method: req.Method,
+		Host: req.Host, Path: req.Target, Cause: cause,
+	}
 }
 
 // configuredRoute returns nil if the request has matched no route; see Common.Unrouted.

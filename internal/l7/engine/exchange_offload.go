@@ -105,7 +105,9 @@ func (c *Chain) firstBlocking(phase []int) *Filter {
 	return &c.Filters[phase[slices.IndexFunc(phase, func(i int) bool { return c.Filters[i].Blocking })]]
 }
 
-func (x *Exchange) offloadWithin(running *fairshare.Counter, limit int, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+func (x *Exchange) offloadWithin(
+	running *fairshare.Counter, limit int, phase func() (*l7.Response, error), then func(*l7.Response, error),
+) {
 	owner := stock.Of(&x.Session).ShareOwner()
 	if !running.Acquire(owner, limit) {
 		then(nil, &l7.Error{Status: 503, Reason: lb.Overload})
@@ -115,7 +117,9 @@ func (x *Exchange) offloadWithin(running *fairshare.Counter, limit int, phase fu
 }
 
 // startPhase is Offload without the limit. The caller has counted the phase in running.
-func (x *Exchange) startPhase(running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+func (x *Exchange) startPhase(
+	running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error),
+) {
 	x.suspension.beginWithTimeout(x.Timeout.Request)
 	if !x.Finished {
 		x.pauseBothSides()
@@ -197,7 +201,8 @@ func (x *Exchange) offloadLog(f *Filter, k int) {
 	owner := stock.Of(&x.Session).ShareOwner()
 	running := cmp.Or(f.blocking, &x.Thread.Engine.Blocking)
 	running.Add(owner)
-	x.startPhase(running, owner, func() (*l7.Response, error) { x.callLog(f); return nil, nil }, func(*l7.Response, error) { x.logPhases(k + 1) })
+	x.startPhase(running, owner, func() (*l7.Response, error) { x.callLog(f); return nil, nil },
+		func(*l7.Response, error) { x.logPhases(k + 1) })
 }
 
 // If one body phase blocks, all body phases of that direction run off the loop together.
@@ -207,7 +212,9 @@ func (x *Exchange) offloadRequestBody(p []byte, end bool, trailers l7.Header) {
 	var out []byte
 	var e *l7.Error
 	f := x.chain.firstBlocking(x.chain.requestBody)
-	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
+	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.requestBodyPhases(p, end); return nil, nil }, func(
+		_ *l7.Response, err error,
+	) {
 		if err != nil { // from Offload
 			e = err.(*l7.Error)
 		}
@@ -220,7 +227,9 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 	var out []byte
 	var e *l7.Error
 	f := x.chain.firstBlocking(x.chain.responseBody)
-	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(_ *l7.Response, err error) {
+	x.offloadFilter(f, func() (*l7.Response, error) { out, e = x.responseBodyPhases(p, end); return nil, nil }, func(
+		_ *l7.Response, err error,
+	) {
 		if err != nil { // from Offload
 			e = err.(*l7.Error)
 		}
@@ -229,7 +238,9 @@ func (x *Exchange) offloadResponseBody(p []byte, end bool) {
 }
 
 // runPhase is the body of the goroutine that startPhase starts.
-func (x *Exchange) runPhase(running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
+func (x *Exchange) runPhase(
+	running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error),
+) {
 	res, err := phase()
 	running.Release(owner)
 	x.Thread.Loop.Post(func() { x.resume(res, err, then) })

@@ -414,7 +414,9 @@ func (x *Exchange) callResponse(f *Filter) (err error) {
 	return f.Response(&x.Session, x.Session.Response)
 }
 
-func (x *Exchange) callBody(i int, which telemetry.Phase, body func(*l7.Session, []byte, bool) ([]byte, error), p []byte, end bool) (out []byte, err error) {
+func (x *Exchange) callBody(
+	i int, which telemetry.Phase, body func(*l7.Session, []byte, bool) ([]byte, error), p []byte, end bool,
+) (out []byte, err error) {
 	f, name := &x.chain.Filters[i], "RequestBody"
 	if which == telemetry.PhaseResponseBody {
 		name = "ResponseBody"

@@ -274,7 +274,8 @@ func (x *Exchange) endCall(e *l7.Error) bool {
 		!strings.HasPrefix(res.Header.Get("content-type"), "application/grpc") || x.FiltersResponseBody() {
 		return false
 	}
-	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.Status(e))}, {Name: "grpc-message", Value: string(e.Reason)}}
+	x.Session.Trailer = l7.Header{{Name: "grpc-status", Value: strconv.Itoa(grpc.Status(e))},
+		{Name: "grpc-message", Value: string(e.Reason)}}
 	x.Downstream.SendTrailers(x.Session.Trailer)
 	return true
 }

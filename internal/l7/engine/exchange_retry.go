@@ -96,7 +96,8 @@ func (x *Exchange) needsReplayBuffer() bool {
 	case x.Pool().Config.Protocol != config.HTTP1 && on.refused, x.connectionReused && on.reset:
 		return true
 	}
-	return ((on.timeout || on.reset || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) && x.attemptsLeft()
+	return ((on.timeout || on.reset || len(x.Route.Config.Retry.Status) > 0) && x.isIdempotent() || len(x.chain.retryStatus) > 0) &&
+		x.attemptsLeft()
 }
 
 // attemptsLeft reports whether retry.attempts allows one more attempt. Attempts that
@@ -143,7 +144,8 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 		return true
 	}
 	t, share := x.Thread, float64(x.Route.Config.Retry.Budget)
-	return x.attemptsLeft() && t.Engine.attempts.retry(t.Index, &x.Pool().budget, t.Loop.Now(), stock.Of(&x.Session).ShareOwner().Network, share)
+	return x.attemptsLeft() &&
+		t.Engine.attempts.retry(t.Index, &x.Pool().budget, t.Loop.Now(), stock.Of(&x.Session).ShareOwner().Network, share)
 }
 
 // maxUnprocessed is the maximum number of free retries per request; see retryIsFree.
@@ -196,7 +198,8 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.Backend == nil || x.suspension.active || x.headDeferred {
 		return false
 	}
-	listed := (x.Route.Config.Retry.Status.Contains(res.Status) || res.Status >= 500 && x.expectsFailure()) && x.hasUntriedBackend() && x.isIdempotent()
+	listed := (x.Route.Config.Retry.Status.Contains(res.Status) || res.Status >= 500 && x.expectsFailure()) &&
+		x.hasUntriedBackend() && x.isIdempotent()
 	if !listed && !slices.ContainsFunc(x.chain.retryStatus, func(i int) bool { return x.callRetryStatus(&x.chain.Filters[i], res) }) {
 		return false
 	}

@@ -231,7 +231,9 @@ func (c *clientH2) Connected(err error) {
 // which limit the number of streams: one round trip per connection avoids refused streams.
 func (c *clientH2) startH2() {
 	limits := &c.thread.Engine.View.Load().Config.Limits
-	c.conn = h2.New(&h2.Config{Client: true, ConnWindow: clientWindow, HeaderList: uint32(limits.Head), Fields: max(limits.Fields, h1.ResponseFields)}, c)
+	c.conn = h2.New(&h2.Config{
+		Client: true, ConnWindow: clientWindow, HeaderList: uint32(limits.Head), Fields: max(limits.Fields, h1.ResponseFields),
+	}, c)
 	c.conn.UseSpares(&c.thread.SparesH2)
 	c.scheduleFlush()
 }

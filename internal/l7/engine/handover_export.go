@@ -290,7 +290,8 @@ func (c *clientH2) Retire() {
 func (c *clientH2) Export() handover.Backend {
 	now := c.thread.Loop.Now()
 	c.conn.Each(func(s *h2.Stream) { s.Owner.(*RequestH2).stream = nil }) // the requests are left to the garbage collector
-	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - max(c.lastReceived, c.busySince), Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
+	s := &handover.BackendH2{Conn: c.conn.Export(now), SilentFor: now - max(c.lastReceived, c.busySince),
+		Pings: c.pings.spent, PingAge: now - c.pings.lastAt,
 		PingOpened: c.pings.opened}
 	socket := handover.Detach(c.transport)
 	return handover.Backend{Socket: socket, Written: c.socket.Written(), H2: s}

@@ -82,7 +82,9 @@ func (c *Chain) continuing(names []string, answered bool) (*Chain, bool) {
 		switch {
 		case names[i] == "":
 		case answered:
-			filters[i] = Filter{Filter: stock.Unpack(l7.Filter{Name: f.Name, Blocking: f.Blocking, Movable: f.Movable, Log: f.Log}), times: f.times}
+			filters[i] = Filter{
+				Filter: stock.Unpack(l7.Filter{Name: f.Name, Blocking: f.Blocking, Movable: f.Movable, Log: f.Log}), times: f.times,
+			}
 		default:
 			f.RequestBody, f.Stage = nil, nil
 			filters[i] = f
@@ -106,7 +108,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	x.SetPool(p.pool)
 	x.setBackend(p.Backend)
 	x.Authority, _ = h1.ParseAuthority(req.HostOrLocal())
-	x.Timeout = config.RouteTimeout{Request: limit.Request, Attempt: limit.Attempt, Idle: limit.Idle, Tunnel: limit.Tunnel, Total: limit.Total,
+	x.Timeout = config.RouteTimeout{Request: limit.Request, Attempt: limit.Attempt, Idle: limit.Idle,
+		Tunnel: limit.Tunnel, Total: limit.Total,
 		DefaultRequest: limit.DefaultRequest, DefaultIdle: limit.DefaultIdle}
 	x.namedHost, x.enteredFilters, x.private, x.BytesIn, x.bytesOut = p.host, x.turnaround, s.Private, s.BytesIn, s.BytesOut
 	x.RequestComplete, x.maxBody, x.interimSent = s.Request.Complete, s.Request.MaxBody, s.Request.HasInterim

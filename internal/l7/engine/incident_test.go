@@ -14,7 +14,10 @@ import (
 
 // measured returns the incident of bench/incident. Its requests are writes, so no retry hides a failed trial.
 func measured(f fault) incident {
-	return incident{seed: 1, weights: equal(6), load: 0.7, writes: 1, fault: f, sick: 1, from: 3 * time.Second, until: 18 * time.Second, end: 18 * time.Second}
+	return incident{
+		seed: 1, weights: equal(6), load: 0.7, writes: 1, fault: f, sick: 1, from: 3 * time.Second,
+		until: 18 * time.Second, end: 18 * time.Second,
+	}
 }
 
 func (in incident) summary(t *testing.T) summary { return in.run(t).between(in.from, in.until) }
@@ -109,7 +112,8 @@ func (s *simulation) violation() error {
 	}
 	for at := s.from + 2*window; at+window <= s.until && s.fault != pauses; at += window {
 		got := s.between(at, at+window)
-		if healthy := got.shares[s.sick:]; slices.Max(got.shares[:s.sick]) > mostWhileSick || slices.Min(healthy) < 0.7*slices.Max(healthy) {
+		if healthy := got.shares[s.sick:]; slices.Max(got.shares[:s.sick]) > mostWhileSick ||
+			slices.Min(healthy) < 0.7*slices.Max(healthy) {
 			return fmt.Errorf("the shares have not settled at %v: %v", at, got)
 		}
 	}

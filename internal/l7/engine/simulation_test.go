@@ -237,7 +237,8 @@ func (s *simulation) configure(t *testing.T, first int) {
 	for i := first; i < len(s.weights); i++ {
 		backends += fmt.Sprintf(`{ address: %q, weight: %d },`, serverAddress(i), s.weights[i])
 	}
-	text := `{ listeners: { web: { bind: ":1" } }, routes: [{ ` + s.routeKeys + ` pool: a }], pools: { a: { ` + keys + ` backends: [` + backends + `] } } }`
+	text := `{ listeners: { web: { bind: ":1" } }, routes: [{ ` + s.routeKeys + ` pool: a }], pools: { a: { ` + keys +
+		` backends: [` + backends + `] } } }`
 	cfg, err := config.Parse([]byte(text), config.Options{})
 	if err != nil {
 		t.Fatal(err)

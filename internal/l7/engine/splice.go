@@ -62,7 +62,8 @@ func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 		return nil, 0
 	case x.tunnel:
 		return c.Transport, math.MaxInt64
-	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.isCollecting() || x.filtersRequestBody() || c.res.chunkedRequest:
+	case x.responseComplete || x.buffer.fromStart || x.PendingMirror != nil || x.body.isCollecting() ||
+		x.filtersRequestBody() || c.res.chunkedRequest:
 		return nil, 0
 	case x.maxBody > 0:
 		return c.Transport, x.maxBody - x.BytesIn

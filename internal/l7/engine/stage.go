@@ -50,7 +50,8 @@ type Responder interface {
 // isUnanswered reports whether a backend may have executed the request, and has not responded.
 func (x *Exchange) isUnanswered() bool {
 	e := x.Failure
-	return x.RequestComplete && x.requestSentAt > x.respondedAt && (e == nil || e.Source == l7.FromClient || e.Sent || x.history.maybeProcessed)
+	return x.RequestComplete && x.requestSentAt > x.respondedAt &&
+		(e == nil || e.Source == l7.FromClient || e.Sent || x.history.maybeProcessed)
 }
 
 // Attach keeps a until the exchange ends.

@@ -28,13 +28,16 @@ var (
 func drawIncident(seed uint64) incident {
 	random := rand.New(rand.NewPCG(seed, 0))
 	n := oneOf(random, 1, 2, 2, 2, 3, 3, 3, 4, 6, 6, 12, 13+random.IntN(38))
-	in := incident{seed: seed, keys: *drawKeys, weights: equal(n), processes: oneOf(random, 1, 2, 2, 4), workers: oneOf(random, 1, 4, 4, 16),
-		work: oneOf[time.Duration](random, 10, 40, 200) * time.Millisecond, load: 0.05 + 0.8*random.Float64(), isMixed: random.IntN(4) == 0,
+	in := incident{seed: seed, keys: *drawKeys, weights: equal(n), processes: oneOf(random, 1, 2, 2, 4),
+		workers: oneOf(random, 1, 4, 4, 16),
+		work:    oneOf[time.Duration](random, 10, 40, 200) * time.Millisecond, load: 0.05 +
+			0.8*random.Float64(), isMixed: random.IntN(4) == 0,
 		polls: oneOf(random, 0, 0, 0, 0.02, 0.1, 0.4), streams: oneOf(random, 0, 0, 0.2), writes: oneOf(random, 0, 0.2, 1),
 		missing: oneOf(random, 0, 0, 0.1), sessions: oneOf(random, 0, 0, 0, 0.5, 0.9),
 		hostile: oneOf(random, "", "", brokenPath, missingPath, closingPath, longPoll),
-		fault:   oneOf(random, noFault, noFault, slow, distant, cold, pauses, hangs, hangsHalf, fails, failsHalf, stumbles, closes, refuses, notFound, wrongPage),
-		sick:    oneOf(random, 1, 1, 1+random.IntN(n))}
+		fault: oneOf(random, noFault, noFault, slow, distant, cold, pauses, hangs, hangsHalf,
+			fails, failsHalf, stumbles, closes, refuses, notFound, wrongPage),
+		sick: oneOf(random, 1, 1, 1+random.IntN(n))}
 	in.hasSession = in.sessions > 0 && random.IntN(2) == 0
 	switch random.IntN(5) {
 	case 0:
@@ -133,7 +136,8 @@ func (c comparison) String() string {
 	in := c.incident
 	return fmt.Sprintf("draw %d: %d of %v %s from %v to %v; %d processes, %d workers, %v, load %.2f, mixed %t, polls %v, streams %v, "+
 		"writes %v, missing %v, sessions %v, hostile %q with session %t, model %t, crowd %.1f, scraper %d, burst %d; limited for %v\n  own   %v\n  plain %v\n  plain %v",
-		in.seed, in.sick, in.weights, in.fault, in.from, in.until, in.processes, in.workers, in.work, in.load, in.isMixed, in.polls, in.streams,
+		in.seed, in.sick, in.weights, in.fault, in.from, in.until, in.processes, in.workers, in.work,
+		in.load, in.isMixed, in.polls, in.streams,
 		in.writes, in.missing, in.sessions, in.hostile, in.hasSession, in.isModel, in.crowd, in.scraper, in.burst,
 		c.limitedFor, c.own, c.plain[0], c.plain[1])
 }

@@ -77,7 +77,8 @@ func (t *Thread) closeBackendRequests(disabled map[lb.BackendID]bool) {
 			continue
 		}
 		x := t.Active[i]
-		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && !x.QueueEntry.isInPoolQueue() && disabled[b.ID()] {
+		if b := x.Backend; b != nil && (x.Upstream != nil || x.QueueEntry.Queue != nil) && !x.QueueEntry.isInPoolQueue() &&
+			disabled[b.ID()] {
 			x.failAttempt(x.errorDisabled())
 		}
 	}

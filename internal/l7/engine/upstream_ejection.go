@@ -21,7 +21,9 @@ func ejectsForAll(c *config.Pool) bool { return c.Outlier.MaxEjected >= 1 }
 
 // monitorPolicy translates the settings of a pool for its monitor.
 func monitorPolicy(c *config.Pool) balance.Policy {
-	p := balance.Policy{Failures: c.Outlier.Consecutive5xx, Eject: c.Outlier.Eject, MaxEjected: float64(c.Outlier.MaxEjected), SlowStart: c.SlowStart}
+	p := balance.Policy{
+		Failures: c.Outlier.Consecutive5xx, Eject: c.Outlier.Eject, MaxEjected: float64(c.Outlier.MaxEjected), SlowStart: c.SlowStart,
+	}
 	if c.Hashes() && !ejectsForAll(c) {
 		p.MaxEjected = 0 // an ejection would take the backend out of the hash table
 	}
@@ -71,7 +73,9 @@ func (en *Engine) updateEjections() {
 				continue
 			}
 			next = min(next, e.Until)
-			ejected[b.ID()] = &stats.Ejection{Reason: lb.Outlier, Since: date.Add(e.Since - now), Until: date.Add(e.Until - now), Times: e.Times}
+			ejected[b.ID()] = &stats.Ejection{
+				Reason: lb.Outlier, Since: date.Add(e.Since - now), Until: date.Add(e.Until - now), Times: e.Times,
+			}
 			if en.ejected[b.ID()] == nil {
 				en.Threads[0].Tally.Event("lbd_ejections_total", "pool", p.Name, "reason", string(lb.Outlier))
 				if e.Times == 1 {

@@ -235,7 +235,10 @@ func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1)
 			continue
 		}
 		t.Counts.Takeovers.Add(1)
-		moved := &ClientH1{Thread: t, Endpoint: e, OpenedAt: c.OpenedAt, MaxAge: c.MaxAge, Limits: c.Limits, requestCount: c.requestCount, keepAliveTimeout: c.keepAliveTimeout, maxRequests: c.maxRequests, scope: c.scope}
+		moved := &ClientH1{
+			Thread: t, Endpoint: e, OpenedAt: c.OpenedAt, MaxAge: c.MaxAge, Limits: c.Limits, requestCount: c.requestCount,
+			keepAliveTimeout: c.keepAliveTimeout, maxRequests: c.maxRequests, scope: c.scope,
+		}
 		if err := moved.Conn.Init(t.Loop, fd, moved); err != nil {
 			e.connectionClosed(t)
 			return nil

@@ -26,7 +26,9 @@ type Choice struct {
 //   - a backend that was already tried or is unreachable
 func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, Choice) {
 	c := &v.PoolViews[p.Index]
-	o := balance.PickOptions{Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection()}
+	o := balance.PickOptions{
+		Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection(),
+	}
 	o.Key, o.KeepsTurn = o.Random, p.limit.SeesQueue(o.Now)
 	hasKey := false
 	if c.usesHash {

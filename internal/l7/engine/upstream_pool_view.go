@@ -91,8 +91,9 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 		return c, reweighAfter, nil
 	}
 	counts, backends := o.counts, c.Backends
-	c.Balancer, err = balance.New(c.algorithm, c.Candidates, balance.Options{Monitor: &p.state.monitor, Counter: p.state.turns, MaxLoad: c.maxLoad,
-		InProgress: func(i int) int { return counts.Uses(backends[i].Load.nodeCountKey) }})
+	c.Balancer, err = balance.New(c.algorithm, c.Candidates,
+		balance.Options{Monitor: &p.state.monitor, Counter: p.state.turns, MaxLoad: c.maxLoad,
+			InProgress: func(i int) int { return counts.Uses(backends[i].Load.nodeCountKey) }})
 	return c, reweighAfter, err
 }
 

@@ -125,7 +125,9 @@ func (t *Thread) awaitPool(p *Pool) {
 			if old != nil && slices.Contains(*old, p.poolState) {
 				break
 			}
-			pools := slices.DeleteFunc(slices.Clone(b.Endpoint.queuedPools()), func(s *poolState) bool { return s.retired.Load() && s.queue.Count.Load() == 0 })
+			pools := slices.DeleteFunc(slices.Clone(b.Endpoint.queuedPools()), func(s *poolState) bool {
+				return s.retired.Load() && s.queue.Count.Load() == 0
+			})
 			if b.Endpoint.pools.CompareAndSwap(old, new(append(pools, p.poolState))) {
 				break
 			}

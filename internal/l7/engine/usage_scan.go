@@ -66,7 +66,8 @@ type starvedWaiter struct {
 
 // hasWaiters reports whether any queue has an entry.
 func hasWaiters(en *Engine) bool {
-	return en.poolWaiters.Load() > 0 || slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
+	return en.poolWaiters.Load() > 0 ||
+		slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
 // starvedWaiters returns the entries that have waited longer than after, or than half of connections.wait if that is
@@ -85,7 +86,8 @@ func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 // false if the waiter no longer needs one.
 func (w starvedWaiter) promote() bool {
 	p := w.entry
-	return p.Queue != nil && p.backend != nil && p.backend.Endpoint == w.limit.endpoint && p.position.Since == w.since && p.Queue.Promote(p.position)
+	return p.Queue != nil && p.backend != nil && p.backend.Endpoint == w.limit.endpoint && p.position.Since == w.since &&
+		p.Queue.Promote(p.position)
 }
 
 // scannedHolder is the holder of a permit.
@@ -176,7 +178,8 @@ func (t *Thread) PreemptRequests(victims map[fairshare.Client]bool) {
 		if x.Upstream == nil && x.QueueEntry.Queue == nil && x.wait != waitRequestBody || x.internal != nil {
 			continue // this also skips a request that has ended meanwhile
 		}
-		if network := x.usageNetwork(); network.IsValid() && victims[fairshare.Client{Network: network, Connection: x.Session.Request.Client}] {
+		if network := x.usageNetwork(); network.IsValid() &&
+			victims[fairshare.Client{Network: network, Connection: x.Session.Request.Client}] {
 			x.preempt(lb.MemoryLimit)
 		}
 	}

@@ -24,7 +24,9 @@ func drain(q *Queue[string]) string {
 }
 
 func TestAClientIsAnIPv4AddressOrAnIPv6Network(t *testing.T) {
-	for addr, want := range map[string]string{"192.0.2.1": "192.0.2.1", "::ffff:192.0.2.1": "192.0.2.1", "2001:db8:1:2:3::4": "2001:db8:1:2::", "fe80::1%eth0": "fe80::"} {
+	for addr, want := range map[string]string{
+		"192.0.2.1": "192.0.2.1", "::ffff:192.0.2.1": "192.0.2.1", "2001:db8:1:2:3::4": "2001:db8:1:2::", "fe80::1%eth0": "fe80::",
+	} {
 		if got := Network(netip.MustParseAddr(addr)); got.String() != want {
 			t.Errorf("%s: got %s, want %s", addr, got, want)
 		}

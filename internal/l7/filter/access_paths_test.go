@@ -21,13 +21,17 @@ import (
 var spellings = struct{ paths, hosts []string }{
 	paths: []string{
 		"/internal", "/internal/x", "/%69nternal", "/%69%6e%74ernal/x", "//internal", "///internal/x", "/./internal", "/%2e/internal/x",
-		"/x/../internal", "/x/%2e%2E/internal/x", "/x/..%2Finternal", "/x/..%2finternal%2Fx", "/%2Finternal", "/x/%2e%2e%2finternal", "/x//../../internal",
-		"/internal%2Fx", "/internal;a=b", "/internal;/x", "/x/..;/internal", "/x%5C..%5Cinternal", "//name/internal", "/x%2F../a%2Fb/../internal",
-		"/api/../internal", "/api/..%2Finternal", "/api/%2e%2e/internal/x", "/internal/../internal/x", "/internal/", "/internal/.", "/internal/x/..",
+		"/x/../internal", "/x/%2e%2E/internal/x", "/x/..%2Finternal", "/x/..%2finternal%2Fx", "/%2Finternal",
+		"/x/%2e%2e%2finternal", "/x//../../internal",
+		"/internal%2Fx", "/internal;a=b", "/internal;/x", "/x/..;/internal", "/x%5C..%5Cinternal",
+		"//name/internal", "/x%2F../a%2Fb/../internal",
+		"/api/../internal", "/api/..%2Finternal", "/api/%2e%2e/internal/x", "/internal/../internal/x",
+		"/internal/", "/internal/.", "/internal/x/..",
 	},
 	hosts: []string{
 		"admin.example", "ADMIN.example", "admin.example.", "admin.example:80", "Admin.Example.:8080", "admin.example:", "admin.example:x",
-		"admin.example:80x", "admin.example:80:80", "admin.example:-1", "admin.example:99999", "x@admin.example", "admin%2eexample", "admin.example..",
+		"admin.example:80x", "admin.example:80:80", "admin.example:-1", "admin.example:99999", "x@admin.example",
+		"admin%2eexample", "admin.example..",
 	},
 }
 
@@ -46,7 +50,9 @@ pools: { app: { backends: [%q] } }
 // A client cannot avoid the access filter of a route by another protocol or by another
 // spelling of the path or host. The backends are real servers.
 func TestRealServersServeNoProtectedResource(t *testing.T) {
-	for name, start := range map[string]func(testing.TB) string{"nginx": startNginx, "ServeMux": startServeMux, "FileServer": startFileServer} {
+	for name, start := range map[string]func(testing.TB) string{
+		"nginx": startNginx, "ServeMux": startServeMux, "FileServer": startFileServer,
+	} {
 		t.Run(name, func(t *testing.T) {
 			backend := start(t)
 			directly := 0
@@ -92,7 +98,8 @@ routes: [ { filters: [ rewrite: { %s } ], pool: app } ]
 pools: { app: { backends: [%q] } }
 `, rewrite, backend))
 		for protocol, client := range protocolClients(t) {
-			for _, path := range []string{"/../internal/x", "/..%2Finternal/x", "/%2e%2e%2finternal%2fx", "/x/..%2F..%2Finternal/x", "/x/../..%2finternal/x"} {
+			for _, path := range []string{"/../internal/x", "/..%2Finternal/x", "/%2e%2e%2finternal%2fx",
+				"/x/..%2F..%2Finternal/x", "/x/../..%2finternal/x"} {
 				if body, status := fetchExactPath(t, client, p.Addr, "a.example", path); strings.Contains(body, "secret") {
 					t.Errorf("%s, %s: %s got %d %q", rewrite, protocol, path, status, body)
 				}
@@ -129,7 +136,8 @@ func protocolClients(t *testing.T) map[string]*http.Client {
 	h2.SetUnencryptedHTTP2(true)
 	all := map[string]*http.Client{}
 	for name, transport := range map[string]*http.Transport{
-		"HTTP/1.1": {}, "HTTP/2": {Protocols: &h2}, "absolute form": {Proxy: func(r *http.Request) (*url.URL, error) { return &url.URL{Scheme: "http", Host: r.URL.Host}, nil }},
+		"HTTP/1.1": {}, "HTTP/2": {Protocols: &h2},
+		"absolute form": {Proxy: func(r *http.Request) (*url.URL, error) { return &url.URL{Scheme: "http", Host: r.URL.Host}, nil }},
 	} {
 		t.Cleanup(transport.CloseIdleConnections)
 		all[name] = &http.Client{Transport: transport, Timeout: 10 * time.Second,

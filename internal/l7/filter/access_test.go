@@ -38,7 +38,8 @@ func TestAccess(t *testing.T) {
 		{"a deny list allows all others", `deny: [10.0.0.0/8]`, []string{"11.0.0.1", "::1", ""}, []string{"10.0.0.1"}},
 		{"the longest prefix decides", `{ allow: [10.0.0.0/8, 10.6.6.6/32], deny: [10.6.0.0/16] }`,
 			[]string{"10.1.1.1", "10.6.6.6"}, []string{"10.6.6.7", "192.0.2.1"}},
-		{"a deny list inside an allow list", `{ allow: [0.0.0.0/0], deny: [10.0.0.0/8] }`, []string{"192.0.2.1"}, []string{"10.0.0.1", "::1"}},
+		{"a deny list inside an allow list", `{ allow: [0.0.0.0/0], deny: [10.0.0.0/8] }`, []string{"192.0.2.1"},
+			[]string{"10.0.0.1", "::1"}},
 	} {
 		f := built(t, access, c.config)
 		for _, client := range c.allowed {
@@ -88,7 +89,8 @@ func TestNetworksFindTheLongestPrefix(t *testing.T) {
 }
 
 func TestAccessUsesTheClientThatTrustedProxiesName(t *testing.T) {
-	p := proxytest.Start(t, All, "trusted: [127.0.0.0/8]\nroutes: [ { filters: [ access: { deny: [203.0.113.0/24] } ], respond: { body: in } } ]")
+	p := proxytest.Start(t, All,
+		"trusted: [127.0.0.0/8]\nroutes: [ { filters: [ access: { deny: [203.0.113.0/24] } ], respond: { body: in } } ]")
 	for client, want := range map[string]int{"203.0.113.9": 403, "203.0.113.9, 198.51.100.1": 200, "198.51.100.1, 203.0.113.9": 403} {
 		if res := get(t, p.URL, "X-Forwarded-For", client); res.StatusCode != want {
 			t.Errorf("%s: got %d, want %d", client, res.StatusCode, want)

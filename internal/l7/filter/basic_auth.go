@@ -60,7 +60,9 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 	if err := a.addFile(c.File); err != nil {
 		return l7.Filter{}, n.Key("file").Errorf("%v", err)
 	}
-	f := stock.Extend(l7.Filter{Name: "basic_auth", AddsNoRights: true, Authorizes: true, Blocking: true, Inline: a.needsNoHash, Request: a.request}, stock.Extras{ChecksAuthorization: true})
+	f := stock.Extend(l7.Filter{
+		Name: "basic_auth", AddsNoRights: true, Authorizes: true, Blocking: true, Inline: a.needsNoHash, Request: a.request,
+	}, stock.Extras{ChecksAuthorization: true})
 	if c.Header == "" {
 		return f, nil
 	}

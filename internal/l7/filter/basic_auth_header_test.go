@@ -17,7 +17,8 @@ func received(r *http.Request) string {
 	var names []string
 	for _, h := range []http.Header{r.Header, r.Trailer} {
 		for name, values := range h {
-			if len(values) > 0 && !strings.HasPrefix(name, "X-Forwarded-") && !slices.Contains([]string{"User-Agent", "Accept-Encoding", "Authorization", "Trailer", "Connection"}, name) {
+			if len(values) > 0 && !strings.HasPrefix(name, "X-Forwarded-") &&
+				!slices.Contains([]string{"User-Agent", "Accept-Encoding", "Authorization", "Trailer", "Connection"}, name) {
 				names = append(names, name+"="+strings.Join(values, "|"))
 			}
 		}
@@ -76,7 +77,8 @@ pools: { app: { backends: [%q] }, again: { backends: [%q] }, other: { backends: 
 func TestBasicAuthSetsXForwardedUser(t *testing.T) {
 	got := make(chan []string, 1)
 	app := origin(t, func(_ http.ResponseWriter, r *http.Request) { got <- r.Header.Values("X-Forwarded-User") })
-	p := proxytest.Start(t, All, through(fmt.Sprintf("basic_auth: { users: { alice: %q }, header: X-Forwarded-User }", hashed(t, "secret")), app))
+	p := proxytest.Start(t, All,
+		through(fmt.Sprintf("basic_auth: { users: { alice: %q }, header: X-Forwarded-User }", hashed(t, "secret")), app))
 	get(t, p.URL, "Authorization", basic("alice", "secret"), "X-Forwarded-User", "root")
 	if users := <-got; !slices.Equal(users, []string{"alice"}) {
 		t.Errorf("the backend got %q", users)

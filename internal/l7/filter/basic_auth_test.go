@@ -120,7 +120,8 @@ func TestBasicAuthRejectsWrongSettings(t *testing.T) {
 		if _, err := basicAuth(n); err != nil {
 			t.Errorf("the check needs the file: %v", err)
 		}
-		if _, err := basicAuth(n.WithFiles(map[string][]byte{"users": []byte(c.content)})); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := basicAuth(n.WithFiles(map[string][]byte{"users": []byte(c.content)})); err == nil ||
+			!strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q: got %v, want %q", c.content, err, c.want)
 		}
 	}

@@ -146,7 +146,8 @@ func TestDroppedCookiesReachNeitherTheBackendNorTheKey(t *testing.T) {
 	p := proxytest.Start(t, All, "cache: { memory: 64MiB }\n"+
 		through(`{ cache: { ttl: 1h, cookies: drop, key: { cookie: [lang] } }, unless: { cookie: { session: true } } }`, counting(t)))
 	for _, c := range [][3]string{
-		{"GET", "ga=1", "1[]"}, {"GET", "ga=2", "1[]"}, {"GET", "ga=1; lang=de", "2[lang=de]"}, {"GET", "lang=de; ga=2; Lang=fr", "2[lang=de]"},
+		{"GET", "ga=1", "1[]"}, {"GET", "ga=2", "1[]"}, {"GET", "ga=1; lang=de", "2[lang=de]"},
+		{"GET", "lang=de; ga=2; Lang=fr", "2[lang=de]"},
 		{"GET", "ga=1; session=a", "3[ga=1; session=a]"}, {"GET", "ga=3", "1[]"}, {"DELETE", "ga=1", "4[ga=1]"},
 	} {
 		if got := text(t, sendHead(t, p.Addr, c[0]+" / HTTP/1.1\r\nHost: a\r\nCookie: "+c[1])); got != c[2] {

@@ -97,29 +97,34 @@ func TestGetHeadAndNotModifiedAgreeOnAChangedBody(t *testing.T) {
 			origin.Config.Protocols = transportFor(backend == "http2").Protocols
 			origin.Start()
 			t.Cleanup(origin.Close)
-			p := proxytest.Start(t, withFilter("upper", upper), fmt.Sprintf("routes: [ { filters: [%s], pool: app } ]\npools: { app: { protocol: %s, backends: [%q] } }\n",
-				c.filter, backend, strings.TrimPrefix(origin.URL, "http://")))
+			p := proxytest.Start(t, withFilter("upper", upper),
+				fmt.Sprintf("routes: [ { filters: [%s], pool: app } ]\npools: { app: { protocol: %s, backends: [%q] } }\n",
+					c.filter, backend, strings.TrimPrefix(origin.URL, "http://")))
 			for _, http2 := range []bool{false, true} {
-				t.Run(fmt.Sprintf("%s%s by %s, client http2=%v, accepts %q", c.filter, c.path, backend, http2, c.accept), func(t *testing.T) {
-					client := transportFor(http2)
-					defer client.CloseIdleConnections()
-					send := func(method string, fields ...string) *http.Response {
-						return request(t, client, method, p.URL+c.path, append(fields, "Accept-Encoding", c.accept)...)
-					}
-					got, head := send("GET"), send("HEAD")
-					if got.StatusCode != c.status || bodyFields(got) != c.get {
-						t.Errorf("GET: got %d %s, want %d %s", got.StatusCode, bodyFields(got), c.status, c.get)
-					}
-					if bodyFields(head) != c.get || head.ContentLength >= 0 && head.ContentLength != got.ContentLength {
-						t.Errorf("HEAD: got %s, length %d; GET: %s, length %d", bodyFields(head), head.ContentLength, bodyFields(got), got.ContentLength)
-					}
-					if c.notModified == "" {
-						return
-					}
-					if same := send("GET", "If-None-Match", got.Header.Get("ETag")); same.StatusCode != 304 || bodyFields(same) != c.notModified {
-						t.Errorf("If-None-Match %s: got %d %s, want 304 %s", got.Header.Get("ETag"), same.StatusCode, bodyFields(same), c.notModified)
-					}
-				})
+				t.Run(fmt.Sprintf("%s%s by %s, client http2=%v, accepts %q", c.filter, c.path, backend, http2, c.accept),
+					func(t *testing.T) {
+						client := transportFor(http2)
+						defer client.CloseIdleConnections()
+						send := func(method string, fields ...string) *http.Response {
+							return request(t, client, method, p.URL+c.path, append(fields, "Accept-Encoding", c.accept)...)
+						}
+						got, head := send("GET"), send("HEAD")
+						if got.StatusCode != c.status || bodyFields(got) != c.get {
+							t.Errorf("GET: got %d %s, want %d %s", got.StatusCode, bodyFields(got), c.status, c.get)
+						}
+						if bodyFields(head) != c.get || head.ContentLength >= 0 && head.ContentLength != got.ContentLength {
+							t.Errorf("HEAD: got %s, length %d; GET: %s, length %d",
+								bodyFields(head), head.ContentLength, bodyFields(got), got.ContentLength)
+						}
+						if c.notModified == "" {
+							return
+						}
+						if same := send("GET", "If-None-Match", got.Header.Get("ETag")); same.StatusCode != 304 ||
+							bodyFields(same) != c.notModified {
+							t.Errorf("If-None-Match %s: got %d %s, want 304 %s",
+								got.Header.Get("ETag"), same.StatusCode, bodyFields(same), c.notModified)
+						}
+					})
 			}
 		}
 	}

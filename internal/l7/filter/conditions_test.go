@@ -96,7 +96,8 @@ routes:
   - { pool: app }
 pools: { app: { backends: ["`+origin(t, func(http.ResponseWriter, *http.Request) {})+`"] } }`)
 	for target, want := range map[string]string{
-		"/api;a?op=read&op=read": "200 ", "/api;a?op=read&op=drop": "403", "/x/..%2Fapi?op=drop&op=read": "403", "/api;a?op=read&x;op=drop": "403",
+		"/api;a?op=read&op=read": "200 ", "/api;a?op=read&op=drop": "403", "/x/..%2Fapi?op=drop&op=read": "403",
+		"/api;a?op=read&x;op=drop": "403",
 	} {
 		if got, _ := sendWithoutRedirects(t, p, target); got != want {
 			t.Errorf("%s: got %q, want %q", target, got, want)

@@ -76,7 +76,8 @@ func TestCORSThroughAProxy(t *testing.T) {
 		w.Header().Set("Vary", "Accept")
 		w.WriteHeader(201)
 	})
-	strict := proxytest.Start(t, All, through(`cors: { origins: ["https://a.example"], methods: [GET, PUT], headers: [x-token, content-type], expose: [x-total], credentials: true, max_age: 1h }`, backend))
+	strict := proxytest.Start(t,
+		All, through(`cors: { origins: ["https://a.example"], methods: [GET, PUT], headers: [x-token, content-type], expose: [x-total], credentials: true, max_age: 1h }`, backend))
 	open := proxytest.Start(t, All, through(`cors: { origins: ["*"], headers: ["*"] }`, backend))
 	const preflightVary = "Vary=Origin, Access-Control-Request-Method, Access-Control-Request-Headers"
 	for _, c := range []struct {
@@ -89,15 +90,18 @@ func TestCORSThroughAProxy(t *testing.T) {
 	}{
 		{"a preflight", strict, "OPTIONS", []string{"Origin", "https://a.example", "Access-Control-Request-Method", "PUT"}, 204,
 			"Allow-Origin=https://a.example; Allow-Credentials=true; Allow-Methods=GET, PUT; Allow-Headers=x-token, content-type; Max-Age=3600; " + preflightVary},
-		{"a preflight of a denied origin", strict, "OPTIONS", []string{"Origin", "https://evil.example", "Access-Control-Request-Method", "PUT"}, 204, preflightVary},
+		{"a preflight of a denied origin", strict, "OPTIONS",
+			[]string{"Origin", "https://evil.example", "Access-Control-Request-Method", "PUT"}, 204, preflightVary},
 		{"an OPTIONS that is no preflight", strict, "OPTIONS", []string{"Origin", "https://a.example"}, 201,
 			"Allow-Origin=https://a.example; Allow-Credentials=true; Expose-Headers=x-total; Vary=Accept|Origin"},
 		{"a request of an allowed origin", strict, "GET", []string{"Origin", "https://a.example"}, 201,
 			"Allow-Origin=https://a.example; Allow-Credentials=true; Expose-Headers=x-total; Vary=Accept|Origin"},
-		{"a request of a denied origin, which the backend allows", strict, "GET", []string{"Origin", "https://evil.example"}, 201, "Vary=Accept|Origin"},
+		{"a request of a denied origin, which the backend allows", strict, "GET",
+			[]string{"Origin", "https://evil.example"}, 201, "Vary=Accept|Origin"},
 		{"a request of the same origin", strict, "GET", nil, 201, "Vary=Accept|Origin"},
 		{"a request if all origins are allowed", open, "GET", []string{"Origin", "https://x"}, 201, "Allow-Origin=*; Vary=Accept"},
-		{"a preflight if all origins are allowed", open, "OPTIONS", []string{"Origin", "https://x", "Access-Control-Request-Method", "PUT", "Access-Control-Request-Headers", "x-a,x-b"}, 204,
+		{"a preflight if all origins are allowed", open, "OPTIONS",
+			[]string{"Origin", "https://x", "Access-Control-Request-Method", "PUT", "Access-Control-Request-Headers", "x-a,x-b"}, 204,
 			"Allow-Origin=*; Allow-Methods=GET, HEAD, POST; Allow-Headers=x-a,x-b; Max-Age=600; " + preflightVary},
 	} {
 		if status, got := corsFieldsOf(t, c.proxy, c.method, c.fields...); status != c.status || got != c.want {

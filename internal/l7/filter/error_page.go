@@ -61,7 +61,8 @@ func errorPage(n config.Node) (l7.Filter, error) {
 		}
 	}
 	if len(c.File.Content) > maxErrorPage {
-		return l7.Filter{}, n.Key("file").Errorf("%s has %d bytes; an error page has at most %d", c.File.Name, len(c.File.Content), maxErrorPage)
+		return l7.Filter{}, n.Key("file").Errorf("%s has %d bytes; an error page has at most %d",
+			c.File.Name, len(c.File.Content), maxErrorPage)
 	}
 	return l7.Filter{Name: "error_page", Movable: l7.Always, Response: func(s *l7.Session, r *l7.Response) error {
 		if !c.Status.Contains(r.Status) || httpfield.ContinuesAuthentication(r.Status, r.Header) {

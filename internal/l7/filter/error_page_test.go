@@ -100,9 +100,11 @@ pools:
 			if method == "HEAD" {
 				want = ""
 			}
-			if string(body) != want || res.StatusCode != c.status || res.Header.Get("Content-Type") != c.kind || res.Header.Get("Content-Encoding") != "" ||
+			if string(body) != want || res.StatusCode != c.status || res.Header.Get("Content-Type") != c.kind ||
+				res.Header.Get("Content-Encoding") != "" ||
 				res.Header.Get("Retry-After") != c.retryAfter || res.ContentLength != int64(len(c.body)) {
-				t.Errorf("%s %s for %q: got %d %v with %d bytes, %q", method, c.path, c.accept, res.StatusCode, res.Header, res.ContentLength, body)
+				t.Errorf("%s %s for %q: got %d %v with %d bytes, %q",
+					method, c.path, c.accept, res.StatusCode, res.Header, res.ContentLength, body)
 			}
 		}
 	}

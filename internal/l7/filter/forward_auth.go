@@ -181,7 +181,8 @@ var otherURLs = []string{
 	"x-original-method", "x-original-host", "x-original-uri", "x-original-url", "x-rewrite-url",
 }
 
-var errUnclearPath = errors.New("backends read this path in different ways, so the gateway might allow another resource than the backend serves")
+var errUnclearPath = errors.New("backends read this path in different ways, " +
+	"so the gateway might allow another resource than the backend serves")
 
 func (g *gateway) subrequest(s *l7.Session) (*stock.Subrequest, error) {
 	q := g.asked.Of(s)
@@ -230,7 +231,8 @@ func (g *gateway) nextReading(s *l7.Session, q *authState) (*stock.Subrequest, e
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
 	r.Header = slices.Clone(q.header) // the end of the subrequest invalidates it
-	replaceFields(&r.Header, otherURLs, l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
+	replaceFields(&r.Header, otherURLs,
+		l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
 	for _, f := range own {
 		r.Header.Del(f.Name)
 		if f.Value != "" {

@@ -67,8 +67,10 @@ func TestForwardAuthAsksAboutEachRequest(t *testing.T) {
 			t.Fatal(err)
 		}
 		body, err := io.ReadAll(res.Body)
-		if err != nil || res.StatusCode != c.status || string(body) != c.body || res.Header.Get("Location") != c.location || len(res.Cookies()) != c.cookies {
-			t.Errorf("%s: got %d %q to %q with cookies %v, %v", c.cookie, res.StatusCode, body, res.Header.Get("Location"), res.Cookies(), err)
+		if err != nil || res.StatusCode != c.status || string(body) != c.body ||
+			res.Header.Get("Location") != c.location || len(res.Cookies()) != c.cookies {
+			t.Errorf("%s: got %d %q to %q with cookies %v, %v",
+				c.cookie, res.StatusCode, body, res.Header.Get("Location"), res.Cookies(), err)
 		}
 	}
 }
@@ -132,7 +134,8 @@ func TestForwardAuthCachesOnlyAllowedRequests(t *testing.T) {
 		path, authorization, want string
 		asks                      int64
 	}{
-		{"/", "alice", "200[alice] []", 1}, {"/", "alice", "200[alice] []", 0}, {"/", "bob", "200[bob] []", 1}, {"/a", "alice", "200[alice] []", 1},
+		{"/", "alice", "200[alice] []", 1}, {"/", "alice", "200[alice] []", 0}, {"/", "bob", "200[bob] []", 1},
+		{"/a", "alice", "200[alice] []", 1},
 		{"/", "", "401", 1}, {"/", "", "401", 1},
 	} {
 		before := asked.Load()
@@ -188,7 +191,8 @@ routes:
   - pool: app
 pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, hash, app, sso))
 	for _, c := range [][3]string{
-		{"/api", "Bearer outer", "[Bearer inner]"}, {"/api", "Bearer inner", "[]"}, {"/open", "Bearer inner", "[]"}, {"/staff", "Basic YTpi", "[Basic YTpi]"},
+		{"/api", "Bearer outer", "[Bearer inner]"}, {"/api", "Bearer inner", "[]"}, {"/open", "Bearer inner", "[]"},
+		{"/staff", "Basic YTpi", "[Basic YTpi]"},
 	} {
 		r, _ := http.NewRequest("GET", p.URL+c[0], nil)
 		r.Header.Set("Authorization", c[1])
@@ -225,7 +229,9 @@ func TestAResponseWithACookieOfTheGatewayIsPrivate(t *testing.T) {
 	p := proxytest.Start(t, All, fmt.Sprintf(`
 routes: [ { filters: [headers: { response: { set: { cache-control: "public, max-age=60" } } }, forward_auth: { pool: sso, path: / }], pool: app } ]
 pools: { app: { backends: [%q] }, sso: { backends: [%q] } }`, app, sso))
-	for path, want := range map[string]string{"/valid": "public, max-age=60|max-age=60", "/renewed": "private, max-age=60|", "/rejected": "private, max-age=60|"} {
+	for path, want := range map[string]string{
+		"/valid": "public, max-age=60|max-age=60", "/renewed": "private, max-age=60|", "/rejected": "private, max-age=60|",
+	} {
 		if h := get(t, p.URL+path).Header; h.Get("Cache-Control")+"|"+h.Get("Surrogate-Control") != want {
 			t.Errorf("%s: got %v, want %s", path, h, want)
 		}
@@ -372,7 +378,8 @@ func TestA401OfTheGatewayLeadsToTheSignInPage(t *testing.T) {
 		{"https://id.{host}?rd={path}#/in", "/a", "302 https://id.shop.example/?rd=%2Fa#/in"},
 	} {
 		p := startSignOn(t, `, sign_in: "`+c.page+`"`, gateway)
-		if got, h := sendWithoutRedirects(t, p, c.target); got != c.want || h.Get("Set-Cookie") == "" || h.Get("Cache-Control") != "private" {
+		if got, h := sendWithoutRedirects(t, p, c.target); got != c.want || h.Get("Set-Cookie") == "" ||
+			h.Get("Cache-Control") != "private" {
 			t.Errorf("%s for %s: got %s with %v, want %s", c.page, c.target, got, h, c.want)
 		}
 		if got, _ := sendWithoutRedirects(t, p, c.target, "Cookie", "session=mallory"); got != "403" {

@@ -71,7 +71,8 @@ func decodeTexts(t *testing.T, s string) string {
 }
 
 func TestGRPCWebCallsReachAGRPCPool(t *testing.T) {
-	document := fmt.Sprintf("routes: [ { filters: [ grpc_web ], pool: app } ]\npools: { app: { backends: [%q], protocol: grpc } }\n", grpcOrigin(t))
+	document := fmt.Sprintf("routes: [ { filters: [ grpc_web ], pool: app } ]\npools: { app: { backends: [%q], protocol: grpc } }\n",
+		grpcOrigin(t))
 	p := proxytest.Start(t, All, document)
 	h2 := new(http.Protocols)
 	h2.SetUnencryptedHTTP2(true)
@@ -86,9 +87,11 @@ func TestGRPCWebCallsReachAGRPCPool(t *testing.T) {
 				wantType: "application/grpc-web+proto", wantBody: webMessage + webTrailers, wantSeen: "trailers  2"},
 			{name: "text", contentType: "application/grpc-web-text", body: base64.StdEncoding.EncodeToString([]byte(webMessage)),
 				wantType: "application/grpc-web-text", wantBody: webMessage + webTrailers, wantSeen: "trailers  2", text: true},
-			{name: "several texts", contentType: "application/grpc-web-text+proto", body: "AA==AAAA" + base64.StdEncoding.EncodeToString([]byte(webMessage[4:])),
+			{name: "several texts", contentType: "application/grpc-web-text+proto", body: "AA==AAAA" +
+				base64.StdEncoding.EncodeToString([]byte(webMessage[4:])),
 				wantType: "application/grpc-web-text+proto", wantBody: webMessage + webTrailers, wantSeen: "trailers  2", text: true},
-			{name: "binary request, text response", contentType: "application/grpc-web", accept: "application/grpc-web-text", body: webMessage,
+			{name: "binary request, text response", contentType: "application/grpc-web",
+				accept: "application/grpc-web-text", body: webMessage,
 				wantType: "application/grpc-web-text", wantBody: webMessage + webTrailers, wantSeen: "trailers  2", text: true},
 			{name: "trailers only", contentType: "application/grpc-web", path: "/p.S/None", body: webMessage,
 				wantType: "application/grpc-web", wantStatus: "12"},
@@ -119,11 +122,14 @@ func TestGRPCWebCallsReachAGRPCPool(t *testing.T) {
 				if c.text {
 					got = decodeTexts(t, got)
 				}
-				if err != nil || res.StatusCode != 200 || got != c.wantBody || res.Header.Get("Content-Type") != c.wantType || len(res.Trailer) > 0 {
-					t.Errorf("got %v %d %q %v %q\nwant %q %q", err, res.StatusCode, res.Header.Get("Content-Type"), res.Trailer, got, c.wantType, c.wantBody)
+				if err != nil || res.StatusCode != 200 || got != c.wantBody ||
+					res.Header.Get("Content-Type") != c.wantType || len(res.Trailer) > 0 {
+					t.Errorf("got %v %d %q %v %q\nwant %q %q",
+						err, res.StatusCode, res.Header.Get("Content-Type"), res.Trailer, got, c.wantType, c.wantBody)
 				}
 				if res.Header.Get("X-Seen") != c.wantSeen || res.Header.Get("Grpc-Status") != c.wantStatus {
-					t.Errorf("the backend got %q, status %q; want %q, %q", res.Header.Get("X-Seen"), res.Header.Get("Grpc-Status"), c.wantSeen, c.wantStatus)
+					t.Errorf("the backend got %q, status %q; want %q, %q",
+						res.Header.Get("X-Seen"), res.Header.Get("Grpc-Status"), c.wantSeen, c.wantStatus)
 				}
 			})
 		}
@@ -131,13 +137,15 @@ func TestGRPCWebCallsReachAGRPCPool(t *testing.T) {
 }
 
 func TestGRPCWebCallsGetErrorsAsAStatus(t *testing.T) {
-	p := proxytest.Start(t, All, "routes: [ { filters: [ grpc_web ], pool: app } ]\npools: { app: { backends: [\"127.0.0.1:1\"], protocol: grpc } }\n")
+	p := proxytest.Start(t, All,
+		"routes: [ { filters: [ grpc_web ], pool: app } ]\npools: { app: { backends: [\"127.0.0.1:1\"], protocol: grpc } }\n")
 	res, err := http.Post(p.URL+"/p.S/Echo", "application/grpc-web+proto", strings.NewReader(webMessage))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
-	if h := res.Header; res.StatusCode != 200 || h.Get("Content-Type") != "application/grpc-web+proto" || h.Get("Grpc-Status") != "14" || h.Get("Grpc-Message") != "connect_failed" {
+	if h := res.Header; res.StatusCode != 200 || h.Get("Content-Type") != "application/grpc-web+proto" ||
+		h.Get("Grpc-Status") != "14" || h.Get("Grpc-Message") != "connect_failed" {
 		t.Errorf("got %d %v", res.StatusCode, h)
 	}
 }
@@ -146,7 +154,9 @@ func TestGRPCWebDecodesPiecesOfAnyLength(t *testing.T) {
 	in, want := "aGVsbG8=d29ybGQhAA==AAAA", "helloworld!\x00\x00\x00\x00"
 	for piece := 1; piece <= len(in); piece++ {
 		g := new(webTranslator)
-		s := &l7.Session{Request: &l7.Request{Method: "POST", Header: l7.Header{{Name: "content-type", Value: "application/grpc-web-text"}}}}
+		s := &l7.Session{
+			Request: &l7.Request{Method: "POST", Header: l7.Header{{Name: "content-type", Value: "application/grpc-web-text"}}},
+		}
 		if _, err := g.request(s); err != nil {
 			t.Fatal(err)
 		}

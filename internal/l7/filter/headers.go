@@ -239,7 +239,8 @@ func compile(n config.Node, e *edits, into placeholder.Destination) (*editList, 
 
 // connectionFields describe the connection or the framing of a message. Only the proxy
 // writes them.
-var connectionFields = []string{"connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
+var connectionFields = []string{"connection", "content-length", "keep-alive", "proxy-connection",
+	"te", "trailer", "transfer-encoding", "upgrade"}
 
 // checkName checks that a filter may use a field name.
 func checkName(n config.Node, name string) error {

@@ -158,7 +158,8 @@ func BenchmarkHeadersSet(b *testing.B) {
 		b.Fatal(err)
 	}
 	typical := l7.Header{{Name: "User-Agent", Value: "x"}, {Name: "Accept", Value: "x"}, {Name: "Accept-Language", Value: "x"},
-		{Name: "Accept-Encoding", Value: "x"}, {Name: "Referer", Value: "x"}, {Name: "Cookie", Value: "x"}, {Name: "Sec-Fetch-Dest", Value: "x"},
+		{Name: "Accept-Encoding", Value: "x"}, {Name: "Referer", Value: "x"}, {Name: "Cookie", Value: "x"},
+		{Name: "Sec-Fetch-Dest", Value: "x"},
 		{Name: "If-None-Match", Value: "x"}, {Name: "X-Forwarded-For", Value: "x"}, {Name: "X-Forwarded-Proto", Value: "x"}}
 	req := &l7.Request{Header: append(make(l7.Header, 0, 16), typical...)}
 	s := new(l7.Session)

@@ -108,7 +108,9 @@ func newTokenVerifier(n config.Node) (*tokenVerifier, error) {
 }
 
 func (v *tokenVerifier) filter() l7.Filter {
-	return stock.Extend(l7.Filter{Name: "jwt", AddsNoRights: true, Authorizes: true, Identity: v.names, Blocking: true, Inline: v.verifyInline, Request: v.request}, stock.Extras{ChecksAuthorization: true})
+	return stock.Extend(l7.Filter{
+		Name: "jwt", AddsNoRights: true, Authorizes: true, Identity: v.names, Blocking: true, Inline: v.verifyInline, Request: v.request,
+	}, stock.Extras{ChecksAuthorization: true})
 }
 
 // Errors of tokens. The client gets only the codes of RFC 6750, section 3.1.
@@ -196,7 +198,8 @@ func findToken(field string) (string, error) {
 	switch {
 	case !strings.EqualFold(scheme, "bearer"):
 		return "", errNoToken
-	case token == "" || strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ","): // faster than ContainsAny
+		// faster than ContainsAny
+	case token == "" || strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ","):
 		return "", errNotOneToken
 	}
 	return token, nil

@@ -14,7 +14,8 @@ func TestEveryClaimHasATextForAField(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{
-		"realm.roles": "a,7,true", "a.b": "flat", "a.c.d.e": "deep", "https://x.example/c.plan": "gold", "realm.none": "", "dn.x": "", "realmxroles": "",
+		"realm.roles": "a,7,true", "a.b": "flat", "a.c.d.e": "deep", "https://x.example/c.plan": "gold",
+		"realm.none": "", "dn.x": "", "realmxroles": "",
 		"ldap": "cn=ops%2Cdc=x,cn=b", "dn": "cn=kim,dc=x", "name": "%20Zoë K%20", "percent": "5% %252C", "objects": `[{"a":1},2]`,
 	} {
 		if got := claimText(findClaim(claims, name)); got != want {

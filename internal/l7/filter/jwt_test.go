@@ -246,7 +246,8 @@ func TestJWTRejectsInvalidTokens(t *testing.T) {
 		{"no signature", forge(jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType), invalid},
 		{"HMAC with the public key", forge(jwt.SigningMethodHS256, public), invalid},
 		{"the ID of another key", other.sign(jwt.MapClaims{"kid": "rsa"}), invalid},
-		{"a control character for the backend", good.sign(jwt.MapClaims{"sub": "alice\r\nx-groups: admins"}), "[alice%0D%0Ax-groups: admins] []"},
+		{"a control character for the backend", good.sign(jwt.MapClaims{"sub": "alice\r\nx-groups: admins"}),
+			"[alice%0D%0Ax-groups: admins] []"},
 		{"an element with a comma", good.sign(jwt.MapClaims{"groups": []string{"staff,admins"}}), "[alice] [staff%2Cadmins]"},
 		{"an object", good.sign(jwt.MapClaims{"groups": map[string]string{"a": "b"}}), `[alice] [{"a":"b"}]`},
 	} {
@@ -367,7 +368,8 @@ func TestJWTRequestsWaitForTheFirstKeys(t *testing.T) {
 
 func TestJWTFetchesNoKeysWithoutTheTLSOfTheirURL(t *testing.T) {
 	server := origin(t, func(http.ResponseWriter, *http.Request) { t.Error("the keys were requested without TLS") })
-	p := proxytest.Start(t, All, through(`jwt: { issuer: "https://id.example", audience: api, keys: "https://id.example/jwks.json", pool: app }`, server))
+	p := proxytest.Start(t, All,
+		through(`jwt: { issuer: "https://id.example", audience: api, keys: "https://id.example/jwks.json", pool: app }`, server))
 	if got := ask(t, p, "/", ecdsaSigner("1", jwt.SigningMethodES256, elliptic.P256()).sign(nil)); got != "503 3" {
 		t.Errorf("got %s", got)
 	}
@@ -412,7 +414,9 @@ func TestJWTReadsKeysFromAFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for method, want := range map[jwt.SigningMethod]bool{jwt.SigningMethodRS256: true, jwt.SigningMethodRS512: false, jwt.SigningMethodPS256: false} {
+	for method, want := range map[jwt.SigningMethod]bool{
+		jwt.SigningMethodRS256: true, jwt.SigningMethodRS512: false, jwt.SigningMethodPS256: false,
+	} {
 		token := strings.TrimPrefix(signer{"", method, rsaKey()}.sign(nil), "Bearer ")
 		if _, err := jwt.Parse(token, limited.keyOf); (err == nil) != want {
 			t.Errorf("%s with a key for RS256: %v", method.Alg(), err)
@@ -422,13 +426,15 @@ func TestJWTReadsKeysFromAFile(t *testing.T) {
 	weak.N = weak.N[:100]
 	small, _ := json.Marshal(map[string][]webKey{"keys": {weak}})
 	for content, want := range map[string]string{
-		"": "keys.json: this is not a JSON Web Key Set", `{}`: "has no usable key: it is empty", string(small): `key "": it has 600 bits; lbd accepts 2048 to 8192`,
+		"": "keys.json: this is not a JSON Web Key Set", `{}`: "has no usable key: it is empty",
+		string(small): `key "": it has 600 bits; lbd accepts 2048 to 8192`,
 		`{"keys":[{"kty":"RSA","kid":"a","use":"enc"}]}`:                         `key "a": it is not for signatures`,
 		`{"keys":[{"kty":"EC","crv":"P-256","x":"AA","y":"AA"}]}`:                "a coordinate has 1 bytes instead of 32",
 		strings.Replace(string(publish(key)), `"alg":""`, `"alg":"HS256"`, 1):    `algorithm "HS256" does not fit its type`,
 		strings.Replace(string(publish(key)), `"use":"sig"`, `"use":"sig" x`, 1): "this is not a JSON Web Key Set",
 	} {
-		if _, err := verifyJWT(node(t, text("keys.json")).WithFiles(map[string][]byte{"keys.json": []byte(content)})); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := verifyJWT(node(t, text("keys.json")).WithFiles(map[string][]byte{"keys.json": []byte(content)})); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", content, err, want)
 		}
 	}
@@ -440,9 +446,11 @@ func TestJWTVerifiesSignaturesOfLargeKeysOffTheLoop(t *testing.T) {
 		inline bool
 	}{
 		{signer{"rsa", jwt.SigningMethodRS256, rsaKey()}, true}, {ecdsaSigner("p256", jwt.SigningMethodES256, elliptic.P256()), true},
-		{ecdsaSigner("p384", jwt.SigningMethodES384, elliptic.P384()), false}, {ecdsaSigner("p521", jwt.SigningMethodES512, elliptic.P521()), false},
+		{ecdsaSigner("p384", jwt.SigningMethodES384, elliptic.P384()), false},
+		{ecdsaSigner("p521", jwt.SigningMethodES512, elliptic.P521()), false},
 	} {
-		f, err := verifyJWT(node(t, `{ issuer: "https://id.example", audience: api, keys: f }`).WithFiles(map[string][]byte{"f": publish(c.key)}))
+		f, err := verifyJWT(node(t,
+			`{ issuer: "https://id.example", audience: api, keys: f }`).WithFiles(map[string][]byte{"f": publish(c.key)}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -460,7 +468,8 @@ func TestJWTVerifiesSignaturesOfLargeKeysOffTheLoop(t *testing.T) {
 
 func TestJWTRejectsWrongSettings(t *testing.T) {
 	refuses(t, verifyJWT, []refusal{
-		{`{ audience: a, keys: f }`, `issuer is missing`}, {`{ issuer: i, keys: f }`, `audience is missing`}, {`{ issuer: i, audience: a }`, `keys is missing`},
+		{`{ audience: a, keys: f }`, `issuer is missing`}, {`{ issuer: i, keys: f }`, `audience is missing`},
+		{`{ issuer: i, audience: a }`, `keys is missing`},
 		{`{ issuer: i, audience: a, keys: "https://id.example/k" }`, `pool must name the pool that serves id.example`},
 		{`{ issuer: i, audience: a, keys: f, pool: id }`, `keys is a file, so no pool is needed`},
 		{`{ issuer: i, audience: a, keys: "ftp://id.example/k" }`, `is not the URL of an HTTP server`},
@@ -474,9 +483,11 @@ func TestJWTRejectsWrongSettings(t *testing.T) {
 func BenchmarkJWT(b *testing.B) {
 	_, edKey, _ := ed25519.GenerateKey(rand.Reader)
 	for _, key := range []signer{{"rsa", jwt.SigningMethodRS256, rsaKey()}, ecdsaSigner("p256", jwt.SigningMethodES256, elliptic.P256()),
-		ecdsaSigner("p384", jwt.SigningMethodES384, elliptic.P384()), ecdsaSigner("p521", jwt.SigningMethodES512, elliptic.P521()), {"ed25519", jwt.SigningMethodEdDSA, edKey}} {
+		ecdsaSigner("p384", jwt.SigningMethodES384, elliptic.P384()),
+		ecdsaSigner("p521", jwt.SigningMethodES512, elliptic.P521()), {"ed25519", jwt.SigningMethodEdDSA, edKey}} {
 		set := publish(key)
-		f, err := verifyJWT(node(b, `{ issuer: "https://id.example", audience: api, keys: f, claims: { x-user: sub } }`).WithFiles(map[string][]byte{"f": set}))
+		f, err := verifyJWT(node(b,
+			`{ issuer: "https://id.example", audience: api, keys: f, claims: { x-user: sub } }`).WithFiles(map[string][]byte{"f": set}))
 		if err != nil {
 			b.Fatal(err)
 		}

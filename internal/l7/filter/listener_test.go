@@ -196,7 +196,8 @@ func TestTheTimeoutOfAListenerAppliesUnlessTheRouteHasItsOwn(t *testing.T) {
 		}
 		<-r.Context().Done()
 	})
-	p := proxytest.Start(t, All, twoListeners("timeout: { request: 20ms }", `{ match: { path: /own }, timeout: { request: 10m }, pool: app },
+	p := proxytest.Start(t, All,
+		twoListeners("timeout: { request: 20ms }", `{ match: { path: /own }, timeout: { request: 10m }, pool: app },
   { match: { path: /cached }, filters: [cache], pool: app }, { timeout: { idle: 10m }, pool: app }`, backend))
 	go func() { // the request for /own outlasts two timeouts of the listener
 		defer close(release)

@@ -9,7 +9,9 @@ import (
 )
 
 func TestHabitsOfOtherProxiesGetTheirFix(t *testing.T) {
-	files := config.FileOptions{Filters: Check(), Read: func(string) ([]byte, error) { return []byte("HTTP/1.0 503 Sorry\r\n\r\n<p>"), nil }}
+	files := config.FileOptions{
+		Filters: Check(), Read: func(string) ([]byte, error) { return []byte("HTTP/1.0 503 Sorry\r\n\r\n<p>"), nil },
+	}
 	check := func(text []byte) error {
 		text, err := config.Expand("lbd.yaml", text, func(string) (string, bool) { return "", false })
 		if err != nil {

@@ -67,8 +67,9 @@ routes:
 pools: { app: { backends: [%[3]q] }, private: { backends: ["127.0.0.1:2"] } }
 `, c.trusted, c.name, backend)
 		p, line := proxytest.Start(t, All, document), c.name+": forged"
-		explained, err := proxy.Explain(p.Configure(document), nil, &l7.Request{Listener: "web", Method: "GET", Host: "a", Target: "/condition",
-			Client: netip.MustParseAddrPort("127.0.0.1:9"), Header: l7.Header{{Name: c.name, Value: "forged"}}})
+		explained, err := proxy.Explain(p.Configure(document), nil,
+			&l7.Request{Listener: "web", Method: "GET", Host: "a", Target: "/condition",
+				Client: netip.MustParseAddrPort("127.0.0.1:9"), Header: l7.Header{{Name: c.name, Value: "forged"}}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -89,7 +90,8 @@ pools: { app: { backends: [%[3]q] }, private: { backends: ["127.0.0.1:2"] } }
 
 func TestFiltersAndBackendsReadTheSameForwardedScheme(t *testing.T) {
 	t.Parallel()
-	p := proxytest.Start(t, All, "trusted: [127.0.0.0/8]\n"+through(`headers: { request: { set: { x-s: "{scheme}" } } }`, reflecting(t, 200)))
+	p := proxytest.Start(t, All, "trusted: [127.0.0.0/8]\n"+
+		through(`headers: { request: { set: { x-s: "{scheme}" } } }`, reflecting(t, 200)))
 	got := text(t, getRaw(t, p, "/", "X-Forwarded-Proto: https", "X-Forwarded-Proto: http"))
 	if !strings.Contains(got, "X-Forwarded-Proto:[http] X-S:[http]") {
 		t.Errorf("the backend got %s", got)
@@ -244,7 +246,8 @@ pools:
 	for path, want := range map[string]int{
 		"/api": 3, "/sso": 3, "/cached/sso": 3, "/mirror": 3, "/alias": 0, "/spare": 0, "/down": 0, "/cached/down": 0,
 	} {
-		got := text(t, getRaw(t, p, path, "Authorization: mine", "Cookie: a=mine", "X-Request-Id: mine", "User-Agent: kept", "Origin: kept"))
+		got := text(t, getRaw(t, p, path, "Authorization: mine", "Cookie: a=mine", "X-Request-Id: mine",
+			"User-Agent: kept", "Origin: kept"))
 		if strings.Count(got, "mine") != want || strings.Count(got, "kept") != 2 {
 			t.Errorf("%s: got %s, want %d of the copied fields and both others", path, got, want)
 		}

@@ -19,8 +19,9 @@ type fieldKey struct {
 }
 
 func newFieldKey(counts *stock.Counts, name string) *fieldKey {
-	return &fieldKey{counts, name, strings.EqualFold(name, "authorization"), &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest,
-		Err: fmt.Errorf("the request has different values of %s: the limit and the backend could read different ones", name)}}
+	return &fieldKey{counts, name, strings.EqualFold(name, "authorization"),
+		&l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest,
+			Err: fmt.Errorf("the request has different values of %s: the limit and the backend could read different ones", name)}}
 }
 
 // The method "of" returns a request's key. If the field is repeated, all its values must have the same key, because

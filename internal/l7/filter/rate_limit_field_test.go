@@ -47,7 +47,9 @@ routes:
 
 func TestALimitOfTheClusterRejectsDifferentValuesOfAField(t *testing.T) {
 	f := limit(t, `{ per_second: 1, by: "header:x-key", over: cluster }`)
-	r := stock.Unpack(f).Rate(&l7.Session{Request: &l7.Request{Header: l7.Header{{Name: "x-key", Value: "a"}, {Name: "x-key", Value: "b"}}}})
+	r := stock.Unpack(f).Rate(&l7.Session{
+		Request: &l7.Request{Header: l7.Header{{Name: "x-key", Value: "a"}, {Name: "x-key", Value: "b"}}},
+	})
 	if e := new(l7.Error); !errors.As(r.Err, &e) || e.Status != 400 {
 		t.Errorf("got %+v", r)
 	}

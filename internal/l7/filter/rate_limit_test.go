@@ -95,7 +95,8 @@ func TestRateLimit(t *testing.T) {
 
 func TestRateLimitRejectsAHeaderThatIsDropped(t *testing.T) {
 	document := through(`rate_limit: { per_second: 1, by: "header:api_key" }`, "127.0.0.1:1")
-	if _, err := config.Parse([]byte(document), config.Options{Filters: Check()}); err == nil || !strings.Contains(err.Error(), "proxy_headers: { underscores: true }") {
+	if _, err := config.Parse([]byte(document), config.Options{Filters: Check()}); err == nil ||
+		!strings.Contains(err.Error(), "proxy_headers: { underscores: true }") {
 		t.Errorf("got %v, want the setting that keeps the header", err)
 	}
 	if _, err := config.Parse([]byte("proxy_headers: { underscores: true }\n"+document), config.Options{Filters: Check()}); err != nil {
@@ -175,7 +176,8 @@ func TestALimitDelaysOrOnlyReports(t *testing.T) {
 	t.Parallel()
 	for _, over := range []string{"node", "cluster"} {
 		start := func(settings string) *proxytest.Proxy {
-			return proxytest.Start(t, All, "cluster: { bind: \"127.0.0.1:7946\" }\n"+through("rate_limit: { over: "+over+", "+settings+" }", reflecting(t, 200)))
+			return proxytest.Start(t, All, "cluster: { bind: \"127.0.0.1:7946\" }\n"+
+				through("rate_limit: { over: "+over+", "+settings+" }", reflecting(t, 200)))
 		}
 		p, began := start("per_second: 20, burst: 1, wait: 1s"), time.Now()
 		for range 4 {
@@ -200,9 +202,12 @@ func TestALimitDelaysOrOnlyReports(t *testing.T) {
 func TestOneKeySetsTheSizeOfAnIPv6Client(t *testing.T) {
 	t.Parallel()
 	backend := reflecting(t, 200)
-	for protect, want := range map[string][4]int{"": {200, 429, 200, 200}, "ipv6_prefix: 56": {200, 429, 429, 200}, "ipv6_prefix: 128": {200, 200, 200, 200}} {
+	for protect, want := range map[string][4]int{
+		"": {200, 429, 200, 200}, "ipv6_prefix: 56": {200, 429, 429, 200}, "ipv6_prefix: 128": {200, 200, 200, 200},
+	} {
 		for _, by := range []string{"client", `"{query.key|client}"`} {
-			p := proxytest.Start(t, All, "trusted: [127.0.0.0/8]\nprotect: { "+protect+" }\n"+through("rate_limit: { per_second: 0.001, by: "+by+" }", backend))
+			p := proxytest.Start(t, All, "trusted: [127.0.0.0/8]\nprotect: { "+protect+" }\n"+
+				through("rate_limit: { per_second: 0.001, by: "+by+" }", backend))
 			for i, client := range []string{"2001:db8::1", "2001:db8::2", "2001:db8:0:ff::1", "2001:db8:0:100::1"} {
 				if got := getRaw(t, p, "/", "x-forwarded-for: "+client).StatusCode; got != want[i] {
 					t.Errorf("%q, by %s: %s gets %d, want %d", protect, by, client, got, want[i])

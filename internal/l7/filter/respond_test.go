@@ -40,7 +40,8 @@ routes:
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := fmt.Sprint(res.StatusCode, " ", res.Header.Get("Content-Type"), " ", res.Header.Get("Content-Length"), " ", text(t, res) == string(logo))
+		got := fmt.Sprint(res.StatusCode, " ", res.Header.Get("Content-Type"), " ", res.Header.Get("Content-Length"),
+			" ", text(t, res) == string(logo))
 		res.Body.Close()
 		if got != c.want {
 			t.Errorf("%s %s with %s: got %s, want %s", c.method, c.path, c.condition, got, c.want)
@@ -61,7 +62,9 @@ routes:
 func TestAClientThatDoesNotReadGetsNoCopyOfAFile(t *testing.T) {
 	var sent atomic.Int64
 	count := func(config.Node) (l7.Filter, error) {
-		return l7.Filter{ResponseBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { sent.Add(int64(len(p))); return p, nil }}, nil
+		return l7.Filter{
+			ResponseBody: func(_ *l7.Session, p []byte, _ bool) ([]byte, error) { sent.Add(int64(len(p))); return p, nil },
+		}, nil
 	}
 	file := make([]byte, 1<<20)
 	rand.Read(file)
@@ -103,7 +106,8 @@ func TestTheFileOfAResponseIsSharedAndBounded(t *testing.T) {
 func TestATextWithPlaceholdersIsPlain(t *testing.T) {
 	p := proxytest.Start(t, All, `routes: [{ match: { path: "~^/(.*)" }, respond: { text: "{client} {1} {query.a} costs $5\n" } }]`)
 	got, h := sendWithoutRedirects(t, p, "/x?a=%3Cb%3E%1B")
-	if got != "200 127.0.0.1 x <b>%1B costs $5\n" || h.Get("Content-Type") != "text/plain; charset=utf-8" || h.Get("X-Content-Type-Options") != "nosniff" {
+	if got != "200 127.0.0.1 x <b>%1B costs $5\n" || h.Get("Content-Type") != "text/plain; charset=utf-8" ||
+		h.Get("X-Content-Type-Options") != "nosniff" {
 		t.Errorf("got %q with %v", got, h)
 	}
 }

@@ -115,7 +115,9 @@ type rewritten struct {
 
 func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 	u := w.requests.Of(s)
-	*u = rewritten{scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: r.Path()}
+	*u = rewritten{
+		scheme: r.Header.Get("x-forwarded-proto"), publicHost: r.Header.Get("x-forwarded-host"), host: s.Request.Host, path: r.Path(),
+	}
 	if w.settings.Host != "" {
 		r.Host, err = stock.Of(s).Expand(w.host)
 		if err != nil {

@@ -96,7 +96,8 @@ func TestRewriteReturnsValidTargets(t *testing.T) {
 
 func TestRewriteThroughAProxy(t *testing.T) {
 	backend := origin(t, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Host+" "+r.RequestURI) })
-	p := proxytest.Start(t, All, "routes: [ { match: { path: /api }, filters: [ rewrite: { prefix: /api, to: /, host: b.example } ], pool: app } ]\npools: { app: { backends: [\""+backend+"\"] } }")
+	p := proxytest.Start(t, All,
+		"routes: [ { match: { path: /api }, filters: [ rewrite: { prefix: /api, to: /, host: b.example } ], pool: app } ]\npools: { app: { backends: [\""+backend+"\"] } }")
 	body, _ := io.ReadAll(get(t, p.URL+"/api/x%20y?z").Body)
 	if string(body) != "b.example /x%20y?z" {
 		t.Errorf("the backend got %s", body)

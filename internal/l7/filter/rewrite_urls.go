@@ -178,7 +178,8 @@ func (u *rewritten) namesBackend(url urlParts) bool {
 	sentName, _ := cutPort(u.newHost)
 	return u.pool != nil && slices.ContainsFunc(u.pool.Backends, func(b *config.Backend) bool {
 		address, backendPort := cutPort(b.Address)
-		return port == backendPort && (name == address || name != "" && strings.EqualFold(name, b.Host()) || strings.EqualFold(name, sentName))
+		return port == backendPort &&
+			(name == address || name != "" && strings.EqualFold(name, b.Host()) || strings.EqualFold(name, sentName))
 	})
 }
 

@@ -42,18 +42,24 @@ func TestTheURLsOfAResponseFollowARewrite(t *testing.T) {
 		},
 		move: {
 			{"/app/a", "http://b.internal:8080/v2/b", "http://shop.example/app/b"}, {"/app/a", "/v2", "/app"}, {"/app/a", "/v22", "/v22"},
-			{"/app/a", "http://b.internal.example/v2/b", "http://b.internal.example/v2/b"}, {"/other", "http://b.internal/x", "http://shop.example/x"},
+			{"/app/a", "http://b.internal.example/v2/b", "http://b.internal.example/v2/b"},
+			{"/other", "http://b.internal/x", "http://shop.example/x"},
 		},
-		move + ", cache":                    {{"/app/a", "http://b.internal/v2/b", "http://shop.example/app/b"}, {"/app/a", "hit", "http://shop.example/app/b"}},
-		"cache, " + move:                    {{"/app/a", "http://b.internal/v2/b", "http://shop.example/app/b"}, {"/app/a", "hit", "http://shop.example/app/b"}},
-		"rewrite: { prefix: /, to: /base }": {{"/a", "/base/b", "/b"}, {"/a", "/base", "/"}, {"/a", "/base//id.example", "/id.example"}, {"/a", "/base/\tb", "/b"}},
-		`rewrite: { regex: "^/u/([a-z]+)/", to: "/home/$1/www/" }`: {{"/u/kim/a", "/home/kim/www/b/c", "/u/kim/b/c"}, {"/u/kim/a", "/etc", "/etc"}},
-		"rewrite: { prefix: /app, to: /, keep_urls: true }":        {{"/app/a", "/login", "/login"}},
+		move + ", cache": {{"/app/a", "http://b.internal/v2/b", "http://shop.example/app/b"},
+			{"/app/a", "hit", "http://shop.example/app/b"}},
+		"cache, " + move: {{"/app/a", "http://b.internal/v2/b", "http://shop.example/app/b"},
+			{"/app/a", "hit", "http://shop.example/app/b"}},
+		"rewrite: { prefix: /, to: /base }": {{"/a", "/base/b", "/b"}, {"/a", "/base", "/"},
+			{"/a", "/base//id.example", "/id.example"}, {"/a", "/base/\tb", "/b"}},
+		`rewrite: { regex: "^/u/([a-z]+)/", to: "/home/$1/www/" }`: {{"/u/kim/a", "/home/kim/www/b/c", "/u/kim/b/c"},
+			{"/u/kim/a", "/etc", "/etc"}},
+		"rewrite: { prefix: /app, to: /, keep_urls: true }": {{"/app/a", "/login", "/login"}},
 	} {
 		p := proxytest.Start(t, All, through(filters, backend))
 		for _, c := range cases {
 			h, want := sendAsShop(t, "GET", p.URL+c[0], "X-Url", c[1]).Header, c[2]
-			if h.Get("Location") != want || h.Get("Content-Location") != want || h.Get("Refresh") != "5; url="+want || h.Get("Link") != "<"+want+">; rel=next, <"+want+">" {
+			if h.Get("Location") != want || h.Get("Content-Location") != want || h.Get("Refresh") != "5; url="+want ||
+				h.Get("Link") != "<"+want+">; rel=next, <"+want+">" {
 				t.Errorf("%s: %s for %s: got %v, want %s", filters, c[1], c[0], h, want)
 			}
 		}
@@ -81,15 +87,17 @@ func TestARedirectToThePortOfTheBackendFollowsARewrite(t *testing.T) {
 }
 
 func TestTheURLsOfWebDAVFollowARewrite(t *testing.T) {
-	p := proxytest.Start(t, All, through("rewrite: { prefix: /dav, to: /home/kim, host: b.internal }", origin(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Got", r.Header.Get("Destination")+r.Header.Get("If"))
-	})))
+	p := proxytest.Start(t, All,
+		through("rewrite: { prefix: /dav, to: /home/kim, host: b.internal }", origin(t, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Got", r.Header.Get("Destination")+r.Header.Get("If"))
+		})))
 	for _, c := range [][3]string{
 		{"Destination", "http://shop.example/dav/b%20c", "http://b.internal/home/kim/b%20c"},
 		{"Destination", "/dav/x/../b", "/home/kim/b"},
 		{"Destination", "http://other.example/dav/b", "http://other.example/home/kim/b"},
 		{"If", `<http://shop.example/dav/a> (<urn:uuid:1> ["e"])`, `<http://b.internal/home/kim/a> (<urn:uuid:1> ["e"])`},
-		{"Destination", "http://b.internal/home/eve/b", ""}, {"Destination", "/dav/../home/eve", ""}, {"Destination", "/dav/..%2Feve", ""}, {"Destination", "../eve", ""},
+		{"Destination", "http://b.internal/home/eve/b", ""}, {"Destination", "/dav/../home/eve", ""},
+		{"Destination", "/dav/..%2Feve", ""}, {"Destination", "../eve", ""},
 	} {
 		res := sendAsShop(t, "MOVE", p.URL+"/dav/a", c[0], c[1])
 		if got := res.Header.Get("Got"); got != c[2] || (res.StatusCode == 403) != (got == "") {

@@ -41,8 +41,9 @@ func TestWrongCredentialsOfOneConnectionDoNotFailValidOnes(t *testing.T) {
 		filter       l7.Filter
 		wrong, valid string
 	}{
-		"jwt":        {v.filter(), forger.sign(nil), issuer.sign(nil)},
-		"basic_auth": {built(t, basicAuth, fmt.Sprintf(`{ users: { alice: %q } }`, hashed(t, "secret"))), basic("alice", "wrong"), basic("alice", "secret")},
+		"jwt": {v.filter(), forger.sign(nil), issuer.sign(nil)},
+		"basic_auth": {built(t, basicAuth, fmt.Sprintf(`{ users: { alice: %q } }`, hashed(t, "secret"))),
+			basic("alice", "wrong"), basic("alice", "secret")},
 	} {
 		slots := max(1, runtime.NumCPU()/2)
 		for range slots {

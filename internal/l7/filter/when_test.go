@@ -28,7 +28,9 @@ func TestAGuardAppliesIfAnyReadingMeetsItsCondition(t *testing.T) {
 			"GET /admin/../x": 403, "GET //admin": 403, "GET /a//b": 200},
 		`unless: [{ path: /public }, { path: '~\.css$' }]`: {"GET /": 403, "GET /public/x": 200, "GET /a.css": 200, "GET /public//x": 200,
 			"GET /public/..%2Fadmin": 403, "GET /public/..;/admin": 403, "GET /admin;.css": 403},
-		`unless: { query: { a: "1" } }`:                     {"GET /?a=1": 200, "GET /?a=1&a=1": 200, "GET /?a=1&a=2": 403, "GET /?a=2&a=1": 403, "GET /?a=1&b;a=2": 403},
+		`unless: { query: { a: "1" } }`: {
+			"GET /?a=1": 200, "GET /?a=1&a=1": 200, "GET /?a=1&a=2": 403, "GET /?a=2&a=1": 403, "GET /?a=1&b;a=2": 403,
+		},
 		`when: { query: { a: "1" } }`:                       {"GET /?a=2": 200, "GET /?a=2&a=1": 403, "GET /?b;a=1": 403},
 		`when: { header: { x-role: root } }`:                {"GET /": 200, "GET /|x-role: a|x-role: root": 403, "GET /|x.role: root": 403},
 		`unless: { cookie: { a: "1" } }`:                    {"GET /|cookie: a=1": 200, "GET /|cookie: a=1; a=2": 403},
@@ -41,7 +43,8 @@ func TestAGuardAppliesIfAnyReadingMeetsItsCondition(t *testing.T) {
 		`when: { not: [{ path: /a }, { method: DELETE }] }`: {"GET /": 403, "GET /a": 200, "DELETE /": 200},
 	} {
 		filters := "filters: [{ " + denyAll + ", " + condition + " }]"
-		for _, document := range []string{twoListeners(filters, "{ pool: app }", backend), twoListeners("", "{ pool: app, "+filters+" }", backend)} {
+		for _, document := range []string{twoListeners(filters, "{ pool: app }", backend),
+			twoListeners("", "{ pool: app, "+filters+" }", backend)} {
 			p := proxytest.Start(t, All, document)
 			for request, want := range requests {
 				lines := strings.Split(request, "|")
@@ -55,8 +58,11 @@ func TestAGuardAppliesIfAnyReadingMeetsItsCondition(t *testing.T) {
 }
 
 func TestAnAmbiguousRequestGetsNoRightsFromAConditionalFilter(t *testing.T) {
-	p := proxytest.Start(t, All, through(`{ headers: { request: { set: { x-key: secret } } }, when: { path: /public } }`, reflecting(t, 200)))
-	for target, want := range map[string]string{"/public/x": "200 true", "/public//x": "200 true", "/x": "200 false", "/public/..%2Fx": "400 false"} {
+	p := proxytest.Start(t, All,
+		through(`{ headers: { request: { set: { x-key: secret } } }, when: { path: /public } }`, reflecting(t, 200)))
+	for target, want := range map[string]string{
+		"/public/x": "200 true", "/public//x": "200 true", "/x": "200 false", "/public/..%2Fx": "400 false",
+	} {
 		res := getRaw(t, p, target)
 		if got := fmt.Sprint(res.StatusCode, strings.Contains(text(t, res), "secret")); got != want {
 			t.Errorf("%s: got %s, want %s", target, got, want)
@@ -122,7 +128,8 @@ func TestRequestsThatSkipAFilterShareNoResponseWithTheOthers(t *testing.T) {
 		`rate_limit: { per_second: 100 }`:                        "1[]1[]1[]1[]",
 		`headers: { response: { set: { a: b } } }`:               "1[]1[]1[]1[]",
 	} {
-		p := proxytest.Start(t, All, "cache: { memory: 64MiB }\n"+through("{ "+filter+", when: { header: { x-a: true } } }, cache: { ttl: 1h }", counting(t)))
+		p := proxytest.Start(t, All, "cache: { memory: 64MiB }\n"+
+			through("{ "+filter+", when: { header: { x-a: true } } }, cache: { ttl: 1h }", counting(t)))
 		with, got := []string{"x-a: 1"}, ""
 		if strings.HasPrefix(filter, "basic_auth") {
 			with = append(with, "authorization: "+basic("a", "b"))
@@ -137,7 +144,8 @@ func TestRequestsThatSkipAFilterShareNoResponseWithTheOthers(t *testing.T) {
 }
 
 func TestARequestThatSkipsTheCacheStillInvalidatesIt(t *testing.T) {
-	p := proxytest.Start(t, All, "cache: { memory: 64MiB }\n"+through(`{ cache: { ttl: 1h }, unless: { header: { x-fresh: "1" } } }`, counting(t)))
+	p := proxytest.Start(t, All, "cache: { memory: 64MiB }\n"+
+		through(`{ cache: { ttl: 1h }, unless: { header: { x-fresh: "1" } } }`, counting(t)))
 	got := text(t, getRaw(t, p, "/")) + text(t, getRaw(t, p, "/", "x-fresh: 1")) + text(t, getRaw(t, p, "/", "x-fresh: 1", "x-fresh: 0")) +
 		text(t, getRaw(t, p, "/")) + text(t, sendHead(t, p.Addr, "DELETE / HTTP/1.1\r\nHost: a\r\nx-fresh: 1")) + text(t, getRaw(t, p, "/"))
 	if want := "1[]2[]3[]1[]4[]5[]"; got != want {
@@ -173,7 +181,8 @@ func TestAConnectionSkipsAFilterByItsClient(t *testing.T) {
 	backend := reflecting(t, 200)
 	for condition, want := range map[string]bool{"unless: { client: 127.0.0.0/8 }": true, "unless: { client: 10.0.0.0/8 }": false,
 		"when: { client: 10.0.0.0/8 }": true, "when: { not: { client: 10.0.0.0/8 } }": false} {
-		p := proxytest.Start(t, All, fmt.Sprintf(`listeners: { web: { bind: "127.0.0.1:1", protocol: tcp, pool: app, filters: [{ %s, %s }] } }
+		p := proxytest.Start(t,
+			All, fmt.Sprintf(`listeners: { web: { bind: "127.0.0.1:1", protocol: tcp, pool: app, filters: [{ %s, %s }] } }
 pools: { app: { backends: [%q] } }`, denyAll, condition, backend))
 		var response []byte
 		if c, err := net.Dial("tcp", p.Addr); err == nil {
@@ -189,7 +198,8 @@ pools: { app: { backends: [%q] } }`, denyAll, condition, backend))
 
 func TestExplainListsTheSkippedFilters(t *testing.T) {
 	c, err := config.Parse([]byte(twoListeners(`filters: [{ compress: {}, when: { path: /b } }]`,
-		"{ pool: app, filters: [request_id, { "+denyAll+", unless: [{ path: /a }, { method: PUT }] }] }", "127.0.0.1:2")), config.Options{Filters: Check()})
+		"{ pool: app, filters: [request_id, { "+denyAll+", unless: [{ path: /a }, { method: PUT }] }] }", "127.0.0.1:2")),
+		config.Options{Filters: Check()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -242,7 +252,8 @@ func TestAClientCannotSendTheHeaderThatMarksOthers(t *testing.T) {
 	} {
 		for _, edit := range []string{"set", "add"} {
 			filters := "filters: [{ headers: { request: { " + edit + `: { x-staff: "yes" } } }, ` + condition + " }]"
-			for _, document := range []string{twoListeners(filters, "{ pool: app }", backend), twoListeners("", "{ pool: app, "+filters+" }", backend)} {
+			for _, document := range []string{twoListeners(filters, "{ pool: app }", backend),
+				twoListeners("", "{ pool: app, "+filters+" }", backend)} {
 				p := proxytest.Start(t, All, "trusted: [127.0.0.0/8]\n"+document) // a CDN passes on the headers of its clients
 				if got := text(t, getRaw(t, p, "/", "X-Staff: own")); got != want {
 					t.Errorf("%s with %s: the backend gets %s, want %s", edit, condition, got, want)

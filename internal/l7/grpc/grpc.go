@@ -57,7 +57,8 @@ func Response(req *l7.Request, status int, message string, h l7.Header) *l7.Resp
 		contentType = req.Header.Get("content-type")
 	}
 	res := &l7.Response{Status: 200, Header: l7.Header{
-		{Name: "content-type", Value: contentType}, {Name: "grpc-status", Value: strconv.Itoa(status)}, {Name: "grpc-message", Value: message},
+		{Name: "content-type", Value: contentType}, {Name: "grpc-status", Value: strconv.Itoa(status)},
+		{Name: "grpc-message", Value: message},
 	}}
 	for _, f := range h {
 		if !strings.HasPrefix(strings.ToLower(f.Name), "content-") {

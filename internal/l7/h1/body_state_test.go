@@ -64,7 +64,8 @@ var chunkedText = rapid.Custom(func(t *rapid.T) string {
 	}
 	text += sizeLine(0)
 	for range rapid.IntRange(0, 5).Draw(t, "trailers") {
-		text += pick("X-A: b\xff", "Host: h", "a_b: c", "X: 1\r\n 2", "no field", "no\r\n field: 1", "X: \x00a", "\x01X: 1", "X\x01: 1", "X : 1",
+		text += pick("X-A: b\xff", "Host: h", "a_b: c", "X: 1\r\n 2", "no field", "no\r\n field: 1",
+			"X: \x00a", "\x01X: 1", "X\x01: 1", "X : 1",
 			"X: "+strings.Repeat("v", 400)) + pick("\r\n", "\r\n", "\n", "\r\r\n")
 	}
 	return text + pick("\r\n", "", "\n") + pick("", "GET / HTTP/1.1\r\n")

@@ -20,8 +20,11 @@ func TestAppendRequest(t *testing.T) {
 		{"chunked", nil, EncodeOptions{Framing: Chunked, Length: -1}, "Transfer-Encoding: chunked\r\n\r\n"},
 		{"upgrade", nil, EncodeOptions{Upgrade: "websocket"}, "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n"},
 		{"only the encoder frames", []Field{{"Content-Length", "9"}, {"transfer-encoding", "chunked"}, {"CONNECTION", "x"},
-			{"Keep-Alive", "5"}, {"Proxy-Connection", "x"}, {"Upgrade", "h2c"}, {"Host", "evil"}, {"X", "1"}}, EncodeOptions{}, "X: 1\r\n\r\n"},
-		{"nothing splits a message", []Field{{"X", "a\r\nEvil: 1\r\n\r\nGET / HTTP/1.1"}, {"Y\r\nZ", "1"}, {"Y: 1", "2"}, {"", "3"}, {"N", "\x00\x7f\t"}}, EncodeOptions{},
+			{"Keep-Alive", "5"}, {"Proxy-Connection", "x"}, {"Upgrade", "h2c"}, {"Host", "evil"}, {"X", "1"}},
+			EncodeOptions{}, "X: 1\r\n\r\n"},
+		{"nothing splits a message",
+			[]Field{{"X", "a\r\nEvil: 1\r\n\r\nGET / HTTP/1.1"}, {"Y\r\nZ", "1"}, {"Y: 1", "2"}, {"", "3"}, {"N", "\x00\x7f\t"}},
+			EncodeOptions{},
 			"X: a  Evil: 1    GET / HTTP/1.1\r\nN:   \t\r\n\r\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -89,14 +92,18 @@ func TestAppendResponse(t *testing.T) {
 		{"an origin's own reason", 200, "Fine", EncodeOptions{Framing: Length}, "HTTP/1.1 200 Fine\r\nX: 1\r\nContent-Length: 0\r\n\r\n"},
 		{"an unknown status", 299, "", EncodeOptions{}, "HTTP/1.1 299 \r\nX: 1\r\nContent-Length: 0\r\n\r\n"},
 		{"chunked", 200, "", EncodeOptions{Framing: Chunked, Length: -1}, "HTTP/1.1 200 OK\r\nX: 1\r\nTransfer-Encoding: chunked\r\n\r\n"},
-		{"HEAD or 304 with a length", 304, "", EncodeOptions{Length: 50}, "HTTP/1.1 304 Not Modified\r\nX: 1\r\nContent-Length: 50\r\n\r\n"},
+		{"HEAD or 304 with a length", 304, "", EncodeOptions{Length: 50},
+			"HTTP/1.1 304 Not Modified\r\nX: 1\r\nContent-Length: 50\r\n\r\n"},
 		{"HEAD or 304 without", 304, "", EncodeOptions{Length: -1}, "HTTP/1.1 304 Not Modified\r\nX: 1\r\n\r\n"},
 		{"204 has no framing", 204, "", EncodeOptions{Framing: Length, Length: 5}, "HTTP/1.1 204 No Content\r\nX: 1\r\n\r\n"},
 		{"204 has no coding", 204, "", EncodeOptions{Framing: Chunked}, "HTTP/1.1 204 No Content\r\nX: 1\r\n\r\n"},
 		{"103 has no framing", 103, "", EncodeOptions{}, "HTTP/1.1 103 Early Hints\r\nX: 1\r\n\r\n"},
-		{"101", 101, "", EncodeOptions{Upgrade: "websocket"}, "HTTP/1.1 101 Switching Protocols\r\nX: 1\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"},
-		{"until close", 200, "", EncodeOptions{Framing: UntilClose, Length: -1, Close: true}, "HTTP/1.1 200 OK\r\nX: 1\r\nConnection: close\r\n\r\n"},
-		{"keep-alive", 200, "", EncodeOptions{Framing: Length, KeepAlive: true}, "HTTP/1.1 200 OK\r\nX: 1\r\nContent-Length: 0\r\nConnection: keep-alive\r\n\r\n"},
+		{"101", 101, "", EncodeOptions{Upgrade: "websocket"},
+			"HTTP/1.1 101 Switching Protocols\r\nX: 1\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"},
+		{"until close", 200, "", EncodeOptions{Framing: UntilClose, Length: -1, Close: true},
+			"HTTP/1.1 200 OK\r\nX: 1\r\nConnection: close\r\n\r\n"},
+		{"keep-alive", 200, "", EncodeOptions{Framing: Length, KeepAlive: true},
+			"HTTP/1.1 200 OK\r\nX: 1\r\nContent-Length: 0\r\nConnection: keep-alive\r\n\r\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := string(AppendResponse(nil, c.status, c.reason, []Field{{"X", "1"}}, c.out))

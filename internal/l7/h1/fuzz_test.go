@@ -11,7 +11,8 @@ import (
 // an accepted message survives encoding and parsing.
 
 func FuzzRequest(f *testing.F) {
-	for _, seed := range []string{typicalRequest, "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "\r\nPOST http://a/?b HTTP/1.0\r\nConnection: x, close\r\nX: 1\r\n\r\n",
+	for _, seed := range []string{typicalRequest, "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+		"\r\nPOST http://a/?b HTTP/1.0\r\nConnection: x, close\r\nX: 1\r\n\r\n",
 		"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n5\r\n", "GET /\r\n", "A: \x00", "\r\n\r\n",
 		"GET / HTTP/1.1\r\nHost: a\r\nUpgrade: h2c\r\nConnection: upgrade\r\n\r\n", "OPTIONS * HTTP/1.1\r\nHost : a\r\n b\r\n\n"} {
 		f.Add([]byte(seed), uint8(3))
@@ -72,8 +73,10 @@ func reparseRequest(t *testing.T, r *Request) {
 
 func FuzzResponse(f *testing.F) {
 	for _, seed := range []string{typicalResponse, "HTTP/1.1 200\r\n\r\n", "HTTP/1.0 204 x\r\nContent-Length: 5, 5\r\n\r\n",
-		"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", "HTTP/1.1 200 OK\r\nX : 1\r\nTransfer-Encoding: chunked\r\n\r\n", "HTTP/2 200\r\n\r\n",
-		"\r\nhttp/1.1  200\t\x00\r\r\nX: a\x01\n b\r\n\tc\nX Y: 1\nContent-Length:\n 5\r\n\n", "HTTP/1.1 200 OK\nTransfer-Encoding: identity, chunked, chunked\nContent-Length: -1\n\n"} {
+		"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\n",
+		"HTTP/1.1 200 OK\r\nX : 1\r\nTransfer-Encoding: chunked\r\n\r\n", "HTTP/2 200\r\n\r\n",
+		"\r\nhttp/1.1  200\t\x00\r\r\nX: a\x01\n b\r\n\tc\nX Y: 1\nContent-Length:\n 5\r\n\n",
+		"HTTP/1.1 200 OK\nTransfer-Encoding: identity, chunked, chunked\nContent-Length: -1\n\n"} {
 		f.Add([]byte(seed), uint8(3), false)
 	}
 	limits := Limits{Head: 300, Fields: 8}
@@ -120,7 +123,8 @@ func reparseResponse(t *testing.T, r *Response, method string) {
 }
 
 func FuzzChunked(f *testing.F) {
-	for _, seed := range []string{"5\r\nhello\r\n0\r\n\r\n", "5;a=b\r\nhello\r\n0\r\nX: 1\r\nY: 2\r\n\r\nPOISON", "0x2\r\nab", "ffffffffffffffff\r\n", "2\r\nab\n0\r\n\r\n",
+	for _, seed := range []string{"5\r\nhello\r\n0\r\n\r\n", "5;a=b\r\nhello\r\n0\r\nX: 1\r\nY: 2\r\n\r\nPOISON",
+		"0x2\r\nab", "ffffffffffffffff\r\n", "2\r\nab\n0\r\n\r\n",
 		"0002 \t\nab\n0 ;\x01\nX\nY : 1\n 2\n\n"} {
 		f.Add([]byte(seed), uint8(3), false)
 		f.Add([]byte(seed), uint8(3), true)

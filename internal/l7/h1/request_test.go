@@ -100,7 +100,8 @@ func TestInvalidRequests(t *testing.T) {
 		{"TE identity", "POST /x HTTP/1.1\r\nTransfer-Encoding: identity\r\n" + host, errNotChunked},
 		{"TE twice", "POST /x HTTP/1.1\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n" + host, errNotChunked},
 		{"TE chunked, chunked", "POST /x HTTP/1.1\r\nTransfer-Encoding: chunked, chunked\r\n" + host, errNotChunked},
-		{"TE chunked, then identity", "POST /x HTTP/1.1\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: identity\r\n" + host, errNotChunked},
+		{"TE chunked, then identity", "POST /x HTTP/1.1\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: identity\r\n" +
+			host, errNotChunked},
 		{"TE with VT before", "POST /x HTTP/1.1\r\nTransfer-Encoding: \vchunked\r\n" + host, errControl},
 		{"TE quoted", "POST /x HTTP/1.1\r\nTransfer-Encoding: \"chunked\"\r\n" + host, errNotChunked},
 		{"TE with a parameter", "POST /x HTTP/1.1\r\nTransfer-Encoding: chunked;q=1\r\n" + host, errNotChunked},
@@ -219,8 +220,9 @@ func TestRequestRead(t *testing.T) {
 			Method: "GET", Target: "/", Path: "/", Host: "a", Minor: 1, Upgrade: "websocket"}},
 		{"Upgrade that Connection does not nominate", "GET / HTTP/1.1\r\nUpgrade: websocket\r\n" + host, Request{
 			Method: "GET", Target: "/", Path: "/", Host: "a", Minor: 1}},
-		{"h2c is not offered", "GET / HTTP/1.1\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n" + host, Request{
-			Method: "GET", Target: "/", Path: "/", Host: "a", Minor: 1}},
+		{"h2c is not offered",
+			"GET / HTTP/1.1\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n" + host, Request{
+				Method: "GET", Target: "/", Path: "/", Host: "a", Minor: 1}},
 		{"underscores are dropped", "GET / HTTP/1.1\r\nX_Forwarded_For: 1\r\nContent_Length: 5\r\n" + host, Request{
 			Method: "GET", Target: "/", Path: "/", Host: "a", Minor: 1, Dropped: 2}},
 		{"hop-by-hop fields are left out", "GET / HTTP/1.1\r\nConnection: close, X-Real\r\nx-real: 1\r\nKeep-Alive: 5\r\n" +

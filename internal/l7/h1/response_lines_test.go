@@ -30,14 +30,16 @@ func TestIrregularResponsesAreAccepted(t *testing.T) {
 		{"a version in lower case", "http/1.1 200 OK\r\n" + length, keep()},
 		{"a copied version", "HTTP/2.0 200 OK\r\n" + length, keep()},
 		{"more white space in the status line", "HTTP/1.1 \t 200\t OK \r\n" + length, keep()},
-		{"control characters in the reason", "HTTP/1.1 200 O\x00K\x1b\r\n" + length, func() Response { r := keep(); r.Reason = "O\x00K\x1b"; return r }()},
+		{"control characters in the reason", "HTTP/1.1 200 O\x00K\x1b\r\n" +
+			length, func() Response { r := keep(); r.Reason = "O\x00K\x1b"; return r }()},
 		{"control characters in a value", ok + "X: a\x00b\x1bc\x7f\r\n" + length, keep(Field{"X", "a b c"})},
 		{"a folded value", ok + "X: a\r\n b\n\tc\r\n" + length, keep(Field{"X", "a   b \tc"})},
 		{"a value that begins on the next line", ok + "X:\r\n a\r\n" + length, keep(x)},
 		{"a continuation of nothing but blanks", ok + "X: a\r\n  \r\n" + length, keep(x)},
 		{"a folded Content-Length", ok + "Content-Length:\r\n 5\r\n\r\n", keep()},
 		{"a line without a colon", ok + "X: a\r\nhello\r\n" + length, closing(keep(x))},
-		{"names that are no tokens", ok + "X Y: 1\r\nX(Y): 1\r\nX\x00: 1\r\n: 1\r\n\xe9: 1\r\nX\r\n : 1\r\nX: a\r\n" + length, closing(keep(x))},
+		{"names that are no tokens", ok + "X Y: 1\r\nX(Y): 1\r\nX\x00: 1\r\n: 1\r\n\xe9: 1\r\nX\r\n : 1\r\nX: a\r\n" +
+			length, closing(keep(x))},
 		{"Content-Length with many zeros", ok + "Content-Length: " + strings.Repeat("0", 40) + "5\r\n\r\n", keep()},
 		{"Transfer-Encoding: identity", ok + "Transfer-Encoding: identity\r\n" + length, closing(keep())},
 		{"an empty Transfer-Encoding", ok + "Transfer-Encoding:\r\n" + length, keep()},

@@ -49,8 +49,9 @@ func TestResponseRead(t *testing.T) {
 			Status: 204, Reason: "No Content", Minor: 1, Length: -1, Close: true}},
 		{"204, chunked", "GET", "HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n", Response{
 			Status: 204, Reason: "No Content", Minor: 1, Length: -1, Close: true}},
-		{"TE + CL: TE wins, the connection does not", "GET", "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n", Response{
-			Status: 200, Reason: "OK", Minor: 1, Framing: Chunked, Length: -1, Close: true}},
+		{"TE + CL: TE wins, the connection does not", "GET",
+			"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n", Response{
+				Status: 200, Reason: "OK", Minor: 1, Framing: Chunked, Length: -1, Close: true}},
 		{"TE in HTTP/1.0", "GET", "HTTP/1.0 200 OK\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n\r\n", Response{
 			Status: 200, Reason: "OK", Framing: Chunked, Length: -1, Close: true}},
 		{"CL twice equal", "GET", "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 5, 5\r\n\r\n", Response{

@@ -135,7 +135,10 @@ func (c *Conn) onGoaway(f frame, p []byte) {
 	code := ErrCode(binary.BigEndian.Uint32(p[4:]))
 	for id, s := range c.streams {
 		if id > last {
-			c.drop(s, &StreamError{Code: RefusedStream, Remote: true, Unprocessed: true, Goaway: code == NoError, ConnectionFault: code != NoError, Reason: "GOAWAY " + code.String()})
+			c.drop(s, &StreamError{
+				Code: RefusedStream, Remote: true, Unprocessed: true, Goaway: code == NoError,
+				ConnectionFault: code != NoError, Reason: "GOAWAY " + code.String(),
+			})
 		}
 	}
 }

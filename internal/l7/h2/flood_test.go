@@ -25,7 +25,8 @@ func TestFloodsAreStopped(t *testing.T) {
 		{"PRIORITY_UPDATE for idle streams", 1100, nil, func(w *wire, i int) { w.priorityUpdate(uint32(2*i+1), "u=1") }},
 		{"RST on closed streams", 1100, func(w *wire) { w.head(9, true, "x", "y") }, func(w *wire, i int) { _ = w.WriteRSTStream(1, 0) }},
 		{"empty DATA", 1100, func(w *wire) { w.head(1, false, post()...) }, func(w *wire, i int) { _ = w.WriteData(1, false, nil) }},
-		{"windows of one byte", 1100, func(w *wire) { w.head(1, false, post()...) }, func(w *wire, i int) { _ = w.WriteWindowUpdate(1, 1) }},
+		{"windows of one byte", 1100, func(w *wire) { w.head(1, false, post()...) },
+			func(w *wire, i int) { _ = w.WriteWindowUpdate(1, 1) }},
 		{"CONTINUATION", 20, func(w *wire) {
 			_ = w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: w.fields(get()...)})
 		}, func(w *wire, i int) { _ = w.WriteContinuation(1, false, w.fields("x", strings.Repeat("y", 10000))) }},

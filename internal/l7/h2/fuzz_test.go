@@ -28,7 +28,9 @@ func seeds() [][]byte {
 		},
 		func(w *wire) {
 			p := w.fields(get("cookie", "a", "cookie", "b")...)
-			_ = w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: p[:3], EndStream: true, PadLength: 3, Priority: http2.PriorityParam{StreamDep: 5}})
+			_ = w.WriteHeaders(http2.HeadersFrameParam{
+				StreamID: 1, BlockFragment: p[:3], EndStream: true, PadLength: 3, Priority: http2.PriorityParam{StreamDep: 5},
+			})
 			_ = w.WriteContinuation(1, true, p[3:])
 			_ = w.WriteWindowUpdate(1, 100)
 			_ = w.WritePing(false, [8]byte{1})
@@ -244,7 +246,9 @@ func passOn(t *testing.T, fields []Field) {
 	events := h.take()
 	for _, n := range []int{1 + len(p)/13, 1 + len(p)/3, 1 + len(p)/2} {
 		c, h, w, _ := server(t, Config{})
-		_ = w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: p[:min(n, len(p))], EndStream: true, EndHeaders: n >= len(p), PadLength: uint8(n)})
+		_ = w.WriteHeaders(http2.HeadersFrameParam{
+			StreamID: 1, BlockFragment: p[:min(n, len(p))], EndStream: true, EndHeaders: n >= len(p), PadLength: uint8(n),
+		})
 		for rest := p[min(n, len(p)):]; len(rest) > 0; rest = rest[min(n, len(rest)):] {
 			_ = w.WriteContinuation(1, len(rest) <= n, rest[:min(n, len(rest))])
 		}

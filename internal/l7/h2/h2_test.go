@@ -42,16 +42,21 @@ func TestMalformedRequestsAreReset(t *testing.T) {
 		{"LF in a value", get("x", "a\nb"), "control character in a field value"},
 		{"NUL in a value", get("x", "a\x00b"), "control character in a field value"},
 		{"ESC in a value", get("x", "a\x1bb"), "control character in a field value"},
-		{"outer space in :path", []string{":method", "GET", ":scheme", "http", ":path", "/ "}, "control character or outer space in a pseudo-field"},
-		{"CRLF in :path", []string{":method", "GET", ":scheme", "http", ":path", "/\r\nx: y"}, "control character or outer space in a pseudo-field"},
-		{"LF in :method", []string{":method", "GET\n", ":scheme", "http", ":path", "/"}, "control character or outer space in a pseudo-field"},
+		{"outer space in :path", []string{":method", "GET", ":scheme", "http", ":path", "/ "},
+			"control character or outer space in a pseudo-field"},
+		{"CRLF in :path", []string{":method", "GET", ":scheme", "http", ":path", "/\r\nx: y"},
+			"control character or outer space in a pseudo-field"},
+		{"LF in :method", []string{":method", "GET\n", ":scheme", "http", ":path", "/"},
+			"control character or outer space in a pseudo-field"},
 		{"space in :method", []string{":method", "GET x", ":scheme", "http", ":path", "/"}, "no valid :method"},
 		{"content-length without content", get("content-length", "5"), "content-length without content"},
 		{"content-length twice", get("content-length", "0", "content-length", "0"), "invalid content-length"},
 		{"content-length +2", get("content-length", "+2"), "invalid content-length"},
 		{"content-length of 19 digits", get("content-length", "1000000000000000000"), "invalid content-length"},
 		{"CONNECT with :path", []string{":method", "CONNECT", ":authority", "a:1", ":path", "/"}, "CONNECT takes :authority only"},
-		{"extended CONNECT unasked", []string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":authority", "a", ":path", "/"}, "unexpected :protocol"},
+		{"extended CONNECT unasked",
+			[]string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":authority", "a", ":path", "/"},
+			"unexpected :protocol"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c, h, w, r := server(t, Config{})
@@ -78,7 +83,9 @@ func TestRequestsArrive(t *testing.T) {
 			`1 GET http://a/ x="1" te="trailers" end`},
 		{"cookie crumbs are joined", func(w *wire) { w.head(1, true, get("cookie", "a=1", "x", "y", "cookie", "b=2")...) },
 			`1 GET http://a/ cookie="a=1; b=2" x="y" end`},
-		{"empty crumbs leave no trace", func(w *wire) { w.head(1, true, get("cookie", "", "cookie", "a=1", "cookie", "", "cookie", "b=2")...) },
+		{"empty crumbs leave no trace", func(w *wire) {
+			w.head(1, true, get("cookie", "", "cookie", "a=1", "cookie", "", "cookie", "b=2")...)
+		},
 			`1 GET http://a/ cookie="a=1; b=2" end`},
 		{"outer space is removed", func(w *wire) { w.head(1, true, get("x", " a\t", "y", " ", "te", "trailers ")...) },
 			`1 GET http://a/ x="a" y="" te="trailers" end`},
@@ -214,7 +221,8 @@ func TestConnectionErrors(t *testing.T) {
 		{"WINDOW_UPDATE overflow", func(w *wire) { _ = w.WriteWindowUpdate(0, 1<<31-1) }, "FLOW_CONTROL_ERROR"},
 		{"SETTINGS on a stream", func(w *wire) { _ = w.WriteRawFrame(http2.FrameSettings, 0, 1, nil) }, "PROTOCOL_ERROR"},
 		{"SETTINGS of 5 bytes", func(w *wire) { _ = w.WriteRawFrame(http2.FrameSettings, 0, 0, make([]byte, 5)) }, "FRAME_SIZE_ERROR"},
-		{"SETTINGS ACK with payload", func(w *wire) { _ = w.WriteRawFrame(http2.FrameSettings, 1, 0, make([]byte, 6)) }, "FRAME_SIZE_ERROR"},
+		{"SETTINGS ACK with payload", func(w *wire) { _ = w.WriteRawFrame(http2.FrameSettings, 1, 0, make([]byte, 6)) },
+			"FRAME_SIZE_ERROR"},
 		{"initial window over 2^31-1", func(w *wire) { _ = w.WriteSettings(http2.Setting{ID: 4, Val: 1 << 31}) }, "FLOW_CONTROL_ERROR"},
 		{"frame size under 2^14", func(w *wire) { _ = w.WriteSettings(http2.Setting{ID: 5, Val: 1000}) }, "PROTOCOL_ERROR"},
 		{"push 2", func(w *wire) { _ = w.WriteSettings(http2.Setting{ID: 2, Val: 2}) }, "PROTOCOL_ERROR"},
@@ -284,12 +292,16 @@ func TestHeaderListLimits(t *testing.T) {
 	for i := range 120 {
 		short = append(short, fmt.Sprintf("x-%d", i), "y")
 	}
-	for name, kv := range map[string][]string{"70 KB": many, "one field of 70 KB": get("x", strings.Repeat("y", 70<<10)), "120 fields": short} {
+	for name, kv := range map[string][]string{
+		"70 KB": many, "one field of 70 KB": get("x", strings.Repeat("y", 70<<10)), "120 fields": short,
+	} {
 		t.Run(name, func(t *testing.T) {
 			c, h, w, r := server(t, Config{})
 			p := w.fields(kv...)
 			first := p[:min(len(p), 16000)]
-			_ = w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: first, EndStream: true, EndHeaders: len(first) == len(p)})
+			_ = w.WriteHeaders(http2.HeadersFrameParam{
+				StreamID: 1, BlockFragment: first, EndStream: true, EndHeaders: len(first) == len(p),
+			})
 			for p = p[len(first):]; len(p) > 0; {
 				n := min(len(p), 16000)
 				_ = w.WriteContinuation(1, n == len(p), p[:n])

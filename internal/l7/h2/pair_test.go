@@ -92,7 +92,8 @@ func TestRequestAndResponse(t *testing.T) {
 			p.server.Write(q, bytes.Repeat([]byte("x"), 200000), false)
 			sendHead(p.server, q, true, "grpc-status", "0")
 			p.run()
-			want(t, "client", messageText(p.ch), "1 103 link=\"</a>\"\n1 200 content-type=\"text/plain\" x-custom=\"v\"\n1 data 200000\n1 trailers grpc-status=\"0\"\n1 closed <nil>")
+			want(t, "client", messageText(p.ch),
+				"1 103 link=\"</a>\"\n1 200 content-type=\"text/plain\" x-custom=\"v\"\n1 data 200000\n1 trailers grpc-status=\"0\"\n1 closed <nil>")
 			want(t, "server", messageText(p.sh), "1 closed <nil>")
 			if p.client.Streams()+p.server.Streams() != 0 {
 				t.Error("streams are left")
@@ -142,9 +143,12 @@ func TestHeadersSurviveRepetition(t *testing.T) {
 		sendHead(p.client, s, true, ":method", "GET", ":scheme", "http", ":authority", "a", ":path", path,
 			"user-agent", "test/1", "Cookie", "secret", "x-random", fmt.Sprint(i%5), "x-trace", fmt.Sprint(i))
 		p.run()
-		want(t, "server", p.sh.take(), fmt.Sprintf("%d GET http://a%s user-agent=\"test/1\" cookie=\"secret\" x-random=\"%d\" x-trace=\"%d\" end\n%d closed <nil>", id, path, i%5, i, id))
-		want(t, "client", p.ch.take(), fmt.Sprintf(`%d 200 length=0 server="cirque" date="Mon, 01 Jan 2024 00:00:00 GMT" content-length="0" x-n=%q x-long=%q set-cookie="a=b" end`+"\n%d closed <nil>",
-			id, path[1:], strings.Repeat(path, 300), id))
+		want(t, "server", p.sh.take(),
+			fmt.Sprintf("%d GET http://a%s user-agent=\"test/1\" cookie=\"secret\" x-random=\"%d\" x-trace=\"%d\" end\n%d closed <nil>",
+				id, path, i%5, i, id))
+		want(t, "client", p.ch.take(),
+			fmt.Sprintf(`%d 200 length=0 server="cirque" date="Mon, 01 Jan 2024 00:00:00 GMT" content-length="0" x-n=%q x-long=%q set-cookie="a=b" end`+"\n%d closed <nil>",
+				id, path[1:], strings.Repeat(path, 300), id))
 	}
 }
 
@@ -168,7 +172,8 @@ func TestTheDynamicTableFollowsSettings(t *testing.T) {
 		}
 		out := r.text(t, output(c))
 		line := out[strings.LastIndex(out, "\n")+1:]
-		want(t, "output", line, fmt.Sprintf("HEADERS %d :status=200 x-a=%s x-b=%s x-c=%d end", id, strings.Repeat("a", 50), strings.Repeat("b", 60), id%4))
+		want(t, "output", line,
+			fmt.Sprintf("HEADERS %d :status=200 x-a=%s x-b=%s x-c=%d end", id, strings.Repeat("a", 50), strings.Repeat("b", 60), id%4))
 	}
 }
 
@@ -341,17 +346,22 @@ func TestMalformedResponses(t *testing.T) {
 		{"no status", func(w *wire) { w.head(1, true, "x", "y") }, "PROTOCOL_ERROR: no :status"},
 		{"status of two digits", func(w *wire) { w.head(1, true, ":status", "20") }, "PROTOCOL_ERROR: status is not three digits"},
 		{"101", func(w *wire) { w.head(1, false, ":status", "101") }, "PROTOCOL_ERROR: status 101"},
-		{"103 with END_STREAM", func(w *wire) { w.head(1, true, ":status", "103") }, "PROTOCOL_ERROR: END_STREAM on an informational response"},
+		{"103 with END_STREAM", func(w *wire) { w.head(1, true, ":status", "103") },
+			"PROTOCOL_ERROR: END_STREAM on an informational response"},
 		{"a request's field", func(w *wire) { w.head(1, true, ":status", "200", ":path", "/") }, "PROTOCOL_ERROR: unknown pseudo-field"},
 		{"DATA before the head", func(w *wire) { _ = w.WriteData(1, true, []byte("x")) }, "PROTOCOL_ERROR: DATA before the head"},
-		{"DATA after 103", func(w *wire) { w.head(1, false, ":status", "103"); _ = w.WriteData(1, true, []byte("x")) }, "PROTOCOL_ERROR: DATA before the head"},
-		{"a body in a 204", func(w *wire) { w.head(1, false, ":status", "204"); _ = w.WriteData(1, true, []byte("x")) }, "PROTOCOL_ERROR: content does not have its announced length"},
+		{"DATA after 103", func(w *wire) { w.head(1, false, ":status", "103"); _ = w.WriteData(1, true, []byte("x")) },
+			"PROTOCOL_ERROR: DATA before the head"},
+		{"a body in a 204", func(w *wire) { w.head(1, false, ":status", "204"); _ = w.WriteData(1, true, []byte("x")) },
+			"PROTOCOL_ERROR: content does not have its announced length"},
 		{"short", func(w *wire) {
 			w.head(1, false, ":status", "200", "content-length", "3")
 			_ = w.WriteData(1, true, []byte("x"))
 		}, "PROTOCOL_ERROR: content does not have its announced length"},
-		{"length without content", func(w *wire) { w.head(1, true, ":status", "200", "content-length", "3") }, "PROTOCOL_ERROR: content-length without content"},
-		{"connection", func(w *wire) { w.head(1, true, ":status", "200", "connection", "close") }, "PROTOCOL_ERROR: connection-specific field"},
+		{"length without content", func(w *wire) { w.head(1, true, ":status", "200", "content-length", "3") },
+			"PROTOCOL_ERROR: content-length without content"},
+		{"connection", func(w *wire) { w.head(1, true, ":status", "200", "connection", "close") },
+			"PROTOCOL_ERROR: connection-specific field"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c, h, w, r := client(t)
@@ -378,7 +388,8 @@ func TestMalformedResponses(t *testing.T) {
 		w.head(1, true, ":status", "200", "content-length", "3")
 		w.head(3, true, ":status", "304", "content-length", "3")
 		_ = c.Receive(w.bytes(), 0)
-		want(t, "events", h.take(), "1 200 length=3 content-length=\"3\" end\n1 closed <nil>\n3 304 length=3 content-length=\"3\" end\n3 closed <nil>")
+		want(t, "events", h.take(),
+			"1 200 length=3 content-length=\"3\" end\n1 closed <nil>\n3 304 length=3 content-length=\"3\" end\n3 closed <nil>")
 	})
 }
 
@@ -480,7 +491,8 @@ func TestAppendWriteKeepsTheOrderAndTheWindows(t *testing.T) {
 		got := &bodyRecorder{recorder: p.sh, bodies: map[uint32][]byte{}}
 		p.server.handler = got
 		write := func(id uint32, end bool) {
-			data := bytes.Repeat([]byte{byte(len(sent[id]) + 1)}, rapid.SampledFrom([]int{0, 1, frameSize, 40_000, 256 << 10}).Draw(r, "size"))
+			data := bytes.Repeat([]byte{byte(len(sent[id]) + 1)},
+				rapid.SampledFrom([]int{0, 1, frameSize, 40_000, 256 << 10}).Draw(r, "size"))
 			sent[id] = append(sent[id], data...)
 			if rapid.Bool().Draw(r, "queued") {
 				p.client.Write(p.client.Stream(id), data, end)

@@ -15,12 +15,13 @@ type State struct {
 	ResetIDs []uint32 `json:"reset_ids,omitempty"` // the streams that this side reset most recently, oldest first
 
 	// Input.
-	PrefaceLeft int         `json:"preface_left,omitempty"` // bytes of the client's preface that have not arrived
-	Frame       []byte      `json:"frame,omitempty"`        // beginning of an incomplete frame
-	Data        DataState   `json:"data,omitzero"`
-	RecvWindow  int64       `json:"recv_window,omitempty"`
-	RecvCredit  int64       `json:"recv_credit,omitempty"` // consumed bytes that no WINDOW_UPDATE has returned yet; negative while the window shrinks
-	Budget      BudgetState `json:"budget,omitzero"`
+	PrefaceLeft int       `json:"preface_left,omitempty"` // bytes of the client's preface that have not arrived
+	Frame       []byte    `json:"frame,omitempty"`        // beginning of an incomplete frame
+	Data        DataState `json:"data,omitzero"`
+	RecvWindow  int64     `json:"recv_window,omitempty"`
+	// consumed bytes that no WINDOW_UPDATE has returned yet; negative while the window shrinks
+	RecvCredit int64       `json:"recv_credit,omitempty"`
+	Budget     BudgetState `json:"budget,omitzero"`
 
 	// Output.
 	Output     []byte `json:"output,omitempty"` // not written yet; may begin inside a frame

@@ -23,7 +23,8 @@ var fieldDecisions = map[reflect.Type]struct{ equal, converted, dropped string }
 			"peerWindow peerConnect peerHeaderList goawayReceived peerProcessed pongs draining endsHeld overtaken equalShares",
 		converted: "config streams started partialFrame data decoder budget output outputWritten encoder senders resetStreams " +
 			"resetCount lastAccepted prioritized earlyPriorities",
-		dropped: "spares handler now err finished retired block section transportFailed allowance lastData batch hasExpired", // see CanExport
+		// see CanExport
+		dropped: "spares handler now err finished retired block section transportFailed allowance lastData batch hasExpired",
 	},
 	reflect.TypeFor[Stream](): {
 		equal:     "id recvWindow recvTarget recvCredit pausedBytes length received sendWindow sent priority",

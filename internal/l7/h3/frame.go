@@ -38,7 +38,9 @@ type frames struct {
 // next returns the first frame in p, or a piece of it if it is DATA, and the bytes after it. some is false if p has no
 // more frames. accept decides for each type whether it is an error, and up to how many bytes of it are collected. The
 // payload is valid until the next call.
-func (f *frames) next(p []byte, accept func(frameType) (maxPayload uint64, err *Error)) (kind frameType, payload, rest []byte, some bool, err *Error) {
+func (f *frames) next(
+	p []byte, accept func(frameType) (maxPayload uint64, err *Error),
+) (kind frameType, payload, rest []byte, some bool, err *Error) {
 	for len(p) > 0 || f.open && f.left == 0 {
 		if !f.open {
 			p = f.readHeader(p)

@@ -104,7 +104,8 @@ func TestRequestsAreParsedInPiecesOfAnySize(t *testing.T) {
 		{"a body in several frames", post() + data("hel") + data("") + data("lo"), "POST https://a.example/data(hello)."},
 		{"trailers", post() + data("hello") + section("x-sum: 7"), "POST https://a.example/data(hello)trailers x-sum=7."},
 		{"an unknown frame in each place", grease + post() + grease + data("hi") + grease, "POST https://a.example/data(hi)."},
-		{"cookies", section(":method: GET", ":scheme: https", ":authority: a", ":path: /", "cookie: a=1", "cookie: b=2"), "GET https://a/ cookie=a=1; b=2."},
+		{"cookies", section(":method: GET", ":scheme: https", ":authority: a", ":path: /", "cookie: a=1", "cookie: b=2"),
+			"GET https://a/ cookie=a=1; b=2."},
 		{"names in upper case are encoded in lower case", post("X-Name: V"), "POST https://a.example/ x-name=V."},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -142,7 +143,8 @@ func TestMalformedStreamsAreErrors(t *testing.T) {
 		{"content longer than announced", post("content-length: 1") + data("hi"), MessageError, true},
 		{"announced content is missing", post("content-length: 1"), MessageError, true},
 		{"no path", section(":method: GET", ":scheme: https", ":authority: a"), MessageError, true},
-		{"a pseudo-field twice", section(":method: GET", ":method: GET", ":scheme: https", ":authority: a", ":path: /"), MessageError, true},
+		{"a pseudo-field twice", section(":method: GET", ":method: GET", ":scheme: https", ":authority: a", ":path: /"),
+			MessageError, true},
 		{"a pseudo-field in trailers", post() + section(":path: /"), MessageError, true},
 		{"a connection field", post("connection: close"), MessageError, true},
 		{"a line feed in a value", post("a: b\nc: d"), MessageError, true},

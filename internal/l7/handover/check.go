@@ -168,7 +168,8 @@ func (x *Exchange) checkSides(c *Client, b *Backend) error {
 	}
 	if c.H1 != nil {
 		r := c.H1.Current
-		return must(hasBody == (count(r.Chunked, r.HasLength, r.UntilClose, r.NoBody) == 1), "its client is in another part of the response")
+		return must(hasBody == (count(r.Chunked, r.HasLength, r.UntilClose, r.NoBody) == 1),
+			"its client is in another part of the response")
 	}
 	return nil
 }

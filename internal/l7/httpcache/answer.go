@@ -238,7 +238,8 @@ func AppendUnsatisfied(dst, stored []h1.Field) []h1.Field {
 	return dst[:from+len(kept)]
 }
 
-var lifetimeFields = []string{"cache-control", "cdn-cache-control", "surrogate-control", "expires", "etag", "last-modified", "content-location"}
+var lifetimeFields = []string{"cache-control", "cdn-cache-control", "surrogate-control", "expires",
+	"etag", "last-modified", "content-location"}
 
 // AppendNotModified appends the stored fields that a 304 has (RFC 9110 section
 // 15.4.5): all but those that describe the body.

@@ -29,7 +29,8 @@ func TestStoredResponsesAnswerConditionsAndRanges(t *testing.T) {
 		{"9110 13.1.3: the same time", modified, "If-Modified-Since: " + date(-100), "304"},
 		{"9110 13.1.3: a later time", modified, "If-Modified-Since: " + date(-50), "304"},
 		{"9110 13.1.3: an earlier time", modified, "If-Modified-Since: " + date(-101), "200"},
-		{"9110 13.1.3: the form of RFC 850", modified, "If-Modified-Since: " + received.Add(-100*time.Second).Format("Monday, 02-Jan-06 15:04:05 GMT"), "304"},
+		{"9110 13.1.3: the form of RFC 850", modified, "If-Modified-Since: " +
+			received.Add(-100*time.Second).Format("Monday, 02-Jan-06 15:04:05 GMT"), "304"},
 		{"9110 13.1.3: a malformed time", modified, "If-Modified-Since: x", "200"},
 		{"9110 13.1.3: ignored beside If-None-Match", tag + "|" + modified, `If-None-Match: "b"|If-Modified-Since: ` + date(-100), "200"},
 		{"9111 4.3.2: Date in place of Last-Modified", "Date: " + date(-20), "If-Modified-Since: " + date(-20), "304"},
@@ -56,7 +57,8 @@ func TestStoredResponsesAnswerConditionsAndRanges(t *testing.T) {
 		{"9110 13.1.5: a weak tag", `ETag: W/"a"`, `If-Range: W/"a"|Range: bytes=0-1`, "200"},
 		{"9110 13.1.5: the same time", modified, "If-Range: " + date(-100) + "|Range: bytes=0-1", "206 0+2"},
 		{"9110 13.1.5: a later time", modified, "If-Range: " + date(-99) + "|Range: bytes=0-1", "200"},
-		{"9110 8.8.2.2: a time that is no strong validator", "Last-Modified: " + date(0), "If-Range: " + date(0) + "|Range: bytes=0-1", "200"},
+		{"9110 8.8.2.2: a time that is no strong validator", "Last-Modified: " + date(0), "If-Range: " + date(0) +
+			"|Range: bytes=0-1", "200"},
 	} {
 		q := NewRequest("GET", fieldsOf(c.request))
 		o := storedObject(t, Policy{}, "Cache-Control: max-age=60|"+c.stored)

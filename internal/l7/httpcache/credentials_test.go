@@ -14,7 +14,8 @@ func TestOnlyAStatedLifetimeAppliesToPersonalRequests(t *testing.T) {
 	}
 	responses := map[string]bool{
 		"": true, "Cache-Control: public": true, "Last-Modified: " + date(-500): true, `Cache-Control: no-cache|ETag: "a"`: true,
-		"Cache-Control: max-age=60": false, `Cache-Control: public, max-age=0|ETag: "a"`: false, "Cache-Control: max-age=0, stale-while-revalidate=9": false,
+		"Cache-Control: max-age=60": false, `Cache-Control: public, max-age=0|ETag: "a"`: false,
+		"Cache-Control: max-age=0, stale-while-revalidate=9": false,
 	}
 	for request, personal := range requests {
 		for response, anonymous := range responses {
@@ -54,7 +55,8 @@ func TestThePolicyGivesEventStreamsNoLifetime(t *testing.T) {
 
 func TestSignedRequestsAndEventStreamsBypassTheCache(t *testing.T) {
 	for request, want := range map[string]Reason{
-		"Authorization: AWS4-HMAC-SHA256 Credential=a": Signed, "Authorization: SharedKeyLite a:b": Signed, "Authorization: digest a=b": Signed,
+		"Authorization: AWS4-HMAC-SHA256 Credential=a": Signed, "Authorization: SharedKeyLite a:b": Signed,
+		"Authorization: digest a=b":        Signed,
 		"Authorization: TC3-HMAC-SHA256 a": Signed, "Signature: a": Signed, "Signature-Input: a": Signed,
 		"Authorization: Bearer hmac": None, "Authorization: Basic YTpi": None, "Authorization:": None,
 		"Accept: application/json, text/event-stream": EventStream, "Accept: */*": None,
@@ -63,7 +65,9 @@ func TestSignedRequestsAndEventStreamsBypassTheCache(t *testing.T) {
 			t.Errorf("%q: %q, want %q", request, q.Bypass(), want)
 		}
 	}
-	for target, want := range map[string]bool{"/a?b=1&X-Amz-Signature=2": true, "/a?signature=2": true, "/signature=": false, "/a?b=Signature": false} {
+	for target, want := range map[string]bool{
+		"/a?b=1&X-Amz-Signature=2": true, "/a?signature=2": true, "/signature=": false, "/a?b=Signature": false,
+	} {
 		if IsSignedTarget(target) != want {
 			t.Errorf("%s is signed: %v", target, !want)
 		}
@@ -72,7 +76,8 @@ func TestSignedRequestsAndEventStreamsBypassTheCache(t *testing.T) {
 
 func TestEachSpellingOfAFieldSelectsItsOwnVariant(t *testing.T) {
 	seen := map[string]string{}
-	for _, request := range []string{"", "Accept-Language: de", "Accept_Language: de", "Accept_Language: fr", "Accept-Encoding: br", "Accept_Encoding: br"} {
+	for _, request := range []string{"", "Accept-Language: de", "Accept_Language: de", "Accept_Language: fr",
+		"Accept-Encoding: br", "Accept_Encoding: br"} {
 		variant := string(AppendVariant(nil, "accept-encoding,accept-language", fieldsOf(request)))
 		if other, found := seen[variant]; found {
 			t.Errorf("%q and %q have the same variant", request, other)

@@ -18,11 +18,15 @@ func linesOf(fields []h1.Field) string {
 func TestStoredFieldsAreThoseForLaterClients(t *testing.T) {
 	day := "|Date: " + date(0)
 	for _, c := range []struct{ name, response, want string }{
-		{"9111 3.1: fields of the connection", "Connection: a, X|Keep-Alive: 1|X: 1|A: 1|B: 2|Proxy-Authenticate: y|TE: z|Upgrade: u" + day, "B: 2" + day},
+		{"9111 3.1: fields of the connection",
+			"Connection: a, X|Keep-Alive: 1|X: 1|A: 1|B: 2|Proxy-Authenticate: y|TE: z|Upgrade: u" + day, "B: 2" + day},
 		{"9111 3.1: Age and Content-Length are computed", "Age: 3|Content-Length: 3|B: 2" + day, "B: 2" + day},
-		{"9111 5.2.2.4: no-cache with a list", `Cache-Control: no-cache="a, b", max-age=5|A: 1|B: 2|C: 3` + day, `Cache-Control: no-cache="a, b", max-age=5|C: 3` + day},
-		{"9111 5.2.2.7: private with a list", `Cache-Control: private="Set-Cookie", max-age=5|Set-Cookie: 1` + day, `Cache-Control: private="Set-Cookie", max-age=5` + day},
-		{"9213 2.1: a list in CDN-Cache-Control", `CDN-Cache-Control: no-cache="a", max-age=5|A: 1|B: 2` + day, `CDN-Cache-Control: no-cache="a", max-age=5|B: 2` + day},
+		{"9111 5.2.2.4: no-cache with a list", `Cache-Control: no-cache="a, b", max-age=5|A: 1|B: 2|C: 3` +
+			day, `Cache-Control: no-cache="a, b", max-age=5|C: 3` + day},
+		{"9111 5.2.2.7: private with a list", `Cache-Control: private="Set-Cookie", max-age=5|Set-Cookie: 1` +
+			day, `Cache-Control: private="Set-Cookie", max-age=5` + day},
+		{"9213 2.1: a list in CDN-Cache-Control", `CDN-Cache-Control: no-cache="a", max-age=5|A: 1|B: 2` +
+			day, `CDN-Cache-Control: no-cache="a", max-age=5|B: 2` + day},
 		{"9110 6.6.1: no Date", "B: 2", "B: 2" + day},
 	} {
 		if got := linesOf(AppendStored(nil, fieldsOf(c.response), received)); got != c.want {
@@ -40,7 +44,8 @@ func TestListedFieldsAreForOneClient(t *testing.T) {
 
 func TestSetCookieIsNoReasonWhenItIsNotStored(t *testing.T) {
 	q := NewRequest("GET", nil)
-	if _, reason := (&Policy{}).Store(&q, responseOf(200, `Cache-Control: no-cache="set-cookie", max-age=5|Set-Cookie: a`)); reason != None {
+	if _, reason := (&Policy{}).Store(&q,
+		responseOf(200, `Cache-Control: no-cache="set-cookie", max-age=5|Set-Cookie: a`)); reason != None {
 		t.Errorf("not stored: %s", reason)
 	}
 }
@@ -48,7 +53,8 @@ func TestSetCookieIsNoReasonWhenItIsNotStored(t *testing.T) {
 func TestNotModifiedUpdatesStoredFields(t *testing.T) {
 	for _, c := range []struct{ name, stored, notModified, want string }{
 		{"9111 3.2: fields of a 304 replace all lines", "A: 1|A: 2|B: 3|Date: 1", "a: 4|Date: 2", "B: 3|a: 4|Date: 2"},
-		{"9111 3.2: the body stays as it is", "Content-Length: 3|Content-Encoding: br", "Content-Length: 0|Content-Encoding: gzip", "Content-Length: 3|Content-Encoding: br"},
+		{"9111 3.2: the body stays as it is", "Content-Length: 3|Content-Encoding: br",
+			"Content-Length: 0|Content-Encoding: gzip", "Content-Length: 3|Content-Encoding: br"},
 		{"9111 4.2.3: a 304 without Date is not as old as the stored response", "A: 1|Date: 1", "", "A: 1"},
 	} {
 		if got := linesOf(AppendUpdated(nil, fieldsOf(c.stored), fieldsOf(c.notModified))); got != c.want {

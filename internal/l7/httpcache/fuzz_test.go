@@ -23,7 +23,8 @@ func FuzzCacheControl(f *testing.F) {
 			t.Errorf("%q, then %q", once, again)
 		}
 		fields := []h1.Field{{Name: "Cache-Control", Value: list}}
-		if a, b := readControl(fields), readControl([]h1.Field{{Name: "cache-control", Value: once}}); !strings.Contains(once, "malformed") && a != b {
+		if a, b := readControl(fields), readControl([]h1.Field{{Name: "cache-control", Value: once}}); !strings.Contains(once,
+			"malformed") && a != b {
 			t.Errorf("%+v, then %+v", a, b)
 		}
 		AppendStored(nil, fields, received)
@@ -47,20 +48,26 @@ func plainDirectives(list string) string {
 }
 
 func FuzzStructuredFields(f *testing.F) {
-	for _, seed := range []string{`a=1, b;x="y", c=?0`, `"a\"", (b 1.5);c, :YQ==:, @5`, `*a/b:c, %"f%c3%bc"`, "-999999999999999", "a=(", "a,"} {
+	for _, seed := range []string{`a=1, b;x="y", c=?0`, `"a\"", (b 1.5);c, :YQ==:, @5`, `*a/b:c, %"f%c3%bc"`,
+		"-999999999999999", "a=(", "a,"} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		var list, dictionary []string
 		if structured.ParseList(text, func(v structured.Value) { list = append(list, plainValue(v)) }) {
 			var again []string
-			if !structured.ParseList(strings.Join(list, ", "), func(v structured.Value) { again = append(again, plainValue(v)) }) || fmt.Sprint(again) != fmt.Sprint(list) {
+			if !structured.ParseList(strings.Join(list, ", "), func(v structured.Value) { again = append(again, plainValue(v)) }) ||
+				fmt.Sprint(again) != fmt.Sprint(list) {
 				t.Errorf("list %q, then %q", list, again)
 			}
 		}
-		if structured.ParseDictionary(text, func(key string, v structured.Value) { dictionary = append(dictionary, key+"="+plainValue(v)) }) {
+		if structured.ParseDictionary(text, func(key string, v structured.Value) {
+			dictionary = append(dictionary, key+"="+plainValue(v))
+		}) {
 			var again []string
-			if !structured.ParseDictionary(strings.Join(dictionary, ", "), func(key string, v structured.Value) { again = append(again, key+"="+plainValue(v)) }) ||
+			if !structured.ParseDictionary(strings.Join(dictionary, ", "), func(key string, v structured.Value) {
+				again = append(again, key+"="+plainValue(v))
+			}) ||
 				fmt.Sprint(again) != fmt.Sprint(dictionary) {
 				t.Errorf("dictionary %q, then %q", dictionary, again)
 			}
@@ -151,7 +158,8 @@ func FuzzRange(f *testing.F) {
 			if r.Offset < 0 || r.Length <= 0 || r.Offset+r.Length > length {
 				t.Fatalf("range %+v of %d bytes", r, length)
 			}
-			if part, ok := parseContentRange(string(AppendContentRange(nil, r, length))); (!ok || part != Part{r, length}) && length < 1<<59 {
+			if part, ok := parseContentRange(string(AppendContentRange(nil, r, length))); (!ok || part != Part{r, length}) &&
+				length < 1<<59 {
 				t.Errorf("range %+v of %d bytes, then %+v", r, length, part)
 			}
 			plain += fmt.Sprintf("%d-%d,", r.Offset, r.Offset+r.Length-1)

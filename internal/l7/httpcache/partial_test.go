@@ -106,7 +106,8 @@ func TestAStrongValidatorProvesThatTwoResponsesHaveTheSameBody(t *testing.T) {
 		{"another coding", tag, tag + "|Content-Encoding: gzip", false},
 		{"nothing to compare", "", "", false},
 	} {
-		o, other := storedObject(t, Policy{}, "Cache-Control: max-age=60|"+c.stored), storedObject(t, Policy{}, "Cache-Control: max-age=60|"+c.other)
+		o, other := storedObject(t, Policy{}, "Cache-Control: max-age=60|"+
+			c.stored), storedObject(t, Policy{}, "Cache-Control: max-age=60|"+c.other)
 		if got := o.SameBody(fieldsOf(c.stored), &other, fieldsOf(c.other)); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}

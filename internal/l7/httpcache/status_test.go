@@ -14,7 +14,8 @@ func TestCacheStatusHasTheParametersOfRFC9211(t *testing.T) {
 		{CacheStatus{Name: "edge", HasTTL: true, TTL: 376}, "edge; hit; ttl=376"},
 		{CacheStatus{Name: "edge", Forward: ForwardURIMiss, Stored: true, Collapsed: true}, "edge; fwd=uri-miss; stored; collapsed"},
 		{CacheStatus{Name: "edge", Forward: ForwardBypass, Detail: SetCookie}, "edge; fwd=bypass; detail=set_cookie"},
-		{CacheStatus{Name: "edge", Forward: ForwardStale, ForwardStatus: 304, HasTTL: true, TTL: -5}, "edge; fwd=stale; fwd-status=304; ttl=-5"},
+		{CacheStatus{Name: "edge", Forward: ForwardStale, ForwardStatus: 304, HasTTL: true, TTL: -5},
+			"edge; fwd=stale; fwd-status=304; ttl=-5"},
 		{CacheStatus{Name: `rack 1 "é"`}, `"rack 1 \"\""; hit`},
 		{CacheStatus{Name: "1a"}, `"1a"; hit`},
 	} {

@@ -70,8 +70,10 @@ func TestRequestsShareAResponseWhenTheirValuesMeanTheSame(t *testing.T) {
 		{"9110 12.5.3: any coding", "accept-encoding", "Accept-Encoding: gzip, *", "Accept-Encoding: gzip", false},
 		{"9110 12.5.3: no other coding", "accept-encoding", "Accept-Encoding: gzip, *;q=0", "Accept-Encoding: gzip, *", false},
 		{"9110 12.5.3: absent", "accept-encoding", "", "Accept-Encoding:", false},
-		{"9842 6.2: dictionaries are never in stored responses", "accept-encoding", "Accept-Encoding: gzip, dcb, dcz", "Accept-Encoding: gzip", true},
-		{"more codings than maxCodings", "accept-encoding", "Accept-Encoding: a,b,c,d,e,f,g,h,i,j,k,l,m", "Accept-Encoding: a,b,c,d,e,f,g,h,i,j,k,l", false},
+		{"9842 6.2: dictionaries are never in stored responses", "accept-encoding", "Accept-Encoding: gzip, dcb, dcz",
+			"Accept-Encoding: gzip", true},
+		{"more codings than maxCodings", "accept-encoding", "Accept-Encoding: a,b,c,d,e,f,g,h,i,j,k,l,m",
+			"Accept-Encoding: a,b,c,d,e,f,g,h,i,j,k,l", false},
 	} {
 		a, b := AppendVariant(nil, c.vary, fieldsOf(c.a)), AppendVariant(nil, c.vary, fieldsOf(c.b))
 		if same := string(a) == string(b); same != c.same {

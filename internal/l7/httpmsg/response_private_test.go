@@ -14,7 +14,8 @@ func TestAPrivateResponseKeepsOnlyTheDirectivesForBrowsers(t *testing.T) {
 		`private="a, b", no-cache="c, public"`:   `private, no-cache="c, public"`,
 		"no-store|public,, immutable|s-maxage=1": "private, no-store, immutable",
 	} {
-		h := l7.Header{{Name: "CDN-Cache-Control", Value: "max-age=9"}, {Name: "cloudflare-cdn-cache-control", Value: "max-age=9"}, {Name: "Surrogate-Control", Value: "max-age=9"}}
+		h := l7.Header{{Name: "CDN-Cache-Control", Value: "max-age=9"},
+			{Name: "cloudflare-cdn-cache-control", Value: "max-age=9"}, {Name: "Surrogate-Control", Value: "max-age=9"}}
 		for value := range strings.SplitSeq(before, "|") {
 			h.Add("cache-control", value)
 		}

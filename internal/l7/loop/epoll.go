@@ -169,7 +169,8 @@ func rawWrite2(fd int, a, b []byte) (int, syscall.Errno) {
 // rawSendFile sends n bytes of a file.
 func rawSendFile(fd, file int, offset int64, n int) (int, syscall.Errno) {
 	for {
-		sent, _, errno := syscall.RawSyscall6(unix.SYS_SENDFILE, uintptr(fd), uintptr(file), uintptr(unsafe.Pointer(&offset)), uintptr(n), 0, 0)
+		sent, _, errno := syscall.RawSyscall6(unix.SYS_SENDFILE, uintptr(fd), uintptr(file),
+			uintptr(unsafe.Pointer(&offset)), uintptr(n), 0, 0)
 		if errno != unix.EINTR {
 			return max(int(sent), 0), errno
 		}

@@ -9,7 +9,8 @@ import (
 // KeepAlive makes the kernel end a connection whose peer has vanished, after 3 minutes of silence, or sooner if the sysctls of
 // the host say so. Accepted sockets inherit it from their listener. It has no effect on a Unix socket.
 func KeepAlive(fd int) {
-	for _, most := range [...]struct{ option, value int }{{unix.TCP_KEEPIDLE, 120}, {unix.TCP_KEEPINTVL, probeAfter}, {unix.TCP_KEEPCNT, 4}} {
+	for _, most := range [...]struct{ option, value int }{{unix.TCP_KEEPIDLE, 120}, {unix.TCP_KEEPINTVL, probeAfter},
+		{unix.TCP_KEEPCNT, 4}} {
 		if have, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, most.option); err == nil && have > most.value {
 			_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, most.option, most.value)
 		}

@@ -32,7 +32,9 @@ const (
 )
 
 // dialIntervals gives the minimum time between two new backend connections at each pressure level.
-var dialIntervals = [...]time.Duration{pressureRecent: 2 * time.Millisecond, pressureModerate: 10 * time.Millisecond, pressureHigh: 100 * time.Millisecond}
+var dialIntervals = [...]time.Duration{
+	pressureRecent: 2 * time.Millisecond, pressureModerate: 10 * time.Millisecond, pressureHigh: 100 * time.Millisecond,
+}
 
 // pressureLevel is how short kernel memory for TCP is.
 type pressureLevel uint8

@@ -30,7 +30,9 @@ func TestThePacedLimitFollowsTheNetworkAndThePeer(t *testing.T) {
 		{0, 1 << 20, MinUnsent}, {10, 1 << 20, MinUnsent}, {50, 1 << 20, 32 << 10}, {100, 1 << 20, 64 << 10},
 		{10_000, 1 << 20, maxUnsent}, {10_000, 0, MinUnsent},
 	} {
-		rate := outputRate{doublings: pacedDoublings(&unix.TCPInfo{Pacing_rate: uint64(c.megabitsPerSecond) * 125_000, Snd_wnd: uint32(c.window)})}
+		rate := outputRate{
+			doublings: pacedDoublings(&unix.TCPInfo{Pacing_rate: uint64(c.megabitsPerSecond) * 125_000, Snd_wnd: uint32(c.window)}),
+		}
 		rate.update(time.Second, 0)
 		if rate.limit() != c.limit {
 			t.Errorf("%+v: got %d", c, rate.limit())

@@ -148,6 +148,7 @@ var OfHost = sync.OnceValue(func() int64 {
 
 // Init prepares the watcher for its goroutine.
 func (m *Watcher) Init() {
-	m.samples = []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/gc/cycles/total:gc-cycles"}}
+	m.samples = []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"},
+		{Name: "/gc/cycles/total:gc-cycles"}}
 	m.freeInterval = minFreeInterval
 }

@@ -34,11 +34,18 @@ func TestUnusedMemoryIsFreedAfterWork(t *testing.T) {
 	}{
 		{"no work", func(*Watcher) {}, 12 << 20, time.Hour, false},
 		{"work, then a silence", func(m *Watcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) }, 13 << 20, 25 * time.Second, true},
-		{"a recent garbage collection", func(m *Watcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) }, 13 << 20, 24 * time.Second, false},
+		{"a recent garbage collection", func(m *Watcher) { m.gcCycles++; m.lastGC = at.Add(20 * time.Second) },
+			13 << 20, 24 * time.Second, false},
 		{"freed recently", func(m *Watcher) { m.gcCycles++ }, 13 << 20, 9 * time.Second, false},
 		{"a small heap", func(m *Watcher) { m.gcCycles++ }, 7 << 20, time.Hour, false},
-		{"a large heap of which little was freed", func(m *Watcher) { m.gcCycles++; m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20 }, 110 << 20, time.Minute, false},
-		{"the same after it has grown", func(m *Watcher) { m.gcCycles++; m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20 }, 130 << 20, time.Minute, true},
+		{"a large heap of which little was freed", func(m *Watcher) {
+			m.gcCycles++
+			m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20
+		}, 110 << 20, time.Minute, false},
+		{"the same after it has grown", func(m *Watcher) {
+			m.gcCycles++
+			m.freeInterval, m.usedAfterFree = maxFreeInterval, 100<<20
+		}, 130 << 20, time.Minute, true},
 		{"short of memory", func(m *Watcher) { m.Level.Store(High) }, 13 << 20, 11 * time.Second, true},
 	} {
 		m := Watcher{freeInterval: minFreeInterval, lastFree: at, lastFreeCycle: 7, gcCycles: 7, lastGC: at, usedAfterFree: 12 << 20}

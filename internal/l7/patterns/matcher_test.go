@@ -7,12 +7,14 @@ import (
 )
 
 func randomExpression(r *rand.Rand, depth int) string {
-	atoms := []string{"a", "b", "K", "/", ".", "(?s:.)", "[a-k]", "[^/]", `\d`, `\n`, "^", "$", `\z`, "", "é", "(?i:k)", `\b`, "(?m:$)", `[^\s\S]`}
+	atoms := []string{"a", "b", "K", "/", ".", "(?s:.)", "[a-k]", "[^/]", `\d`, `\n`, "^", "$",
+		`\z`, "", "é", "(?i:k)", `\b`, "(?m:$)", `[^\s\S]`}
 	if depth == 0 {
 		return atoms[r.IntN(len(atoms))]
 	}
 	a, b := randomExpression(r, r.IntN(depth)), randomExpression(r, depth-1)
-	return []string{a + b, a + b, a + b, "(" + a + "|" + b + ")", "(" + b + ")*", "(?:" + b + ")+?", "(" + b + ")?", "(" + b + "){2,3}"}[r.IntN(8)]
+	return []string{a + b, a + b, a + b, "(" + a + "|" + b + ")", "(" + b + ")*", "(?:" + b + ")+?", "(" + b +
+		")?", "(" + b + "){2,3}"}[r.IntN(8)]
 }
 
 func TestAMatcherAgreesWithPackageRegexp(t *testing.T) {

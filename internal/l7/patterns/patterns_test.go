@@ -25,7 +25,8 @@ func candidates(s *Set, text string) []int {
 // the same alphabet match.
 func expression(t *rapid.T, depth int) string {
 	if depth == 0 || rapid.IntRange(0, 2).Draw(t, "literal") == 0 {
-		return rapid.SampledFrom([]string{"a", "ab", "abc", "/", "/abc/", "bca", "k", "sab", "K", "\u212a", "[ab]", "[^a]", ".", `\d`, `\.`, "é", `\x{fffd}`, `\b`}).Draw(t, "text")
+		return rapid.SampledFrom([]string{"a", "ab", "abc", "/", "/abc/", "bca", "k", "sab", "K",
+			"\u212a", "[ab]", "[^a]", ".", `\d`, `\.`, "é", `\x{fffd}`, `\b`}).Draw(t, "text")
 	}
 	sub := func() string { return expression(t, depth-1) }
 	switch rapid.IntRange(0, 7).Draw(t, "operator") {
@@ -54,7 +55,8 @@ func TestASearchReturnsEveryMatchingExpression(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 20 {
-			text := strings.Join(rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "c", "A", "B", "abc", "/", "k", "K", "s", "S", "\u017f", "\u212a", ".", "1", "é", "\xff", "`", "@"}), 0, 12).Draw(t, "text"), "")
+			text := strings.Join(rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "c", "A", "B",
+				"abc", "/", "k", "K", "s", "S", "\u017f", "\u212a", ".", "1", "é", "\xff", "`", "@"}), 0, 12).Draw(t, "text"), "")
 			got := candidates(s, text)
 			for i, e := range expressions {
 				if regexp.MustCompile(e).MatchString(text) && !slices.Contains(got, i) {

@@ -101,7 +101,8 @@ func (c *Set) keepFormerPeers(old *Set, now time.Duration) {
 	}
 	for _, n := range old.Peers {
 		if n.IsPeer(now) && !slices.ContainsFunc(c.Peers, func(other *Node) bool { return other.Name == n.Name }) {
-			c.Peers = append(c.Peers, &Node{Name: n.Name, Backend: n.Backend, Delivery: n.Delivery, until: cmp.Or(n.until, now+formerPeerTime)})
+			c.Peers = append(c.Peers,
+				&Node{Name: n.Name, Backend: n.Backend, Delivery: n.Delivery, until: cmp.Or(n.until, now+formerPeerTime)})
 		}
 	}
 }

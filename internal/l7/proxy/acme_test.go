@@ -32,7 +32,8 @@ func TestOnlyACAGetsTheCertificateOfAChallenge(t *testing.T) {
 	t.Parallel()
 	files := acmeFiles(newAuthority("ca"))
 	files[config.ACMEFile], _ = json.Marshal(config.ACMEAnswers{TLS: map[string]string{"shop.example": "token.thumb"}})
-	document := strings.NewReplacer("  web: { bind: \"127.0.0.1:1\" }\n", "", "  tls: { bind: \"127.0.0.1:2\"", "  web: { bind: \"127.0.0.1:1\"").Replace(acmeDocument)
+	document := strings.NewReplacer("  web: { bind: \"127.0.0.1:1\" }\n", "", "  tls: { bind: \"127.0.0.1:2\"",
+		"  web: { bind: \"127.0.0.1:1\"").Replace(acmeDocument)
 	l := startLab(t, labOptions{files: files}, document)
 	for _, c := range []struct {
 		protocols []string

@@ -63,7 +63,8 @@ func TestABanClosesHTTP3ConnectionsAndDropsTheirPackets(t *testing.T) {
 
 func TestABanAppliesToTheClientThatATrustedProxyReports(t *testing.T) {
 	t.Parallel()
-	l := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\nprotect: { allow: [203.0.113.7/32] }\n"+routed("", startOrigin(t, respondWith(ok)).addr))
+	l := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\nprotect: { allow: [203.0.113.7/32] }\n"+
+		routed("", startOrigin(t, respondWith(ok)).addr))
 	l.ban("203.0.113.0/24")
 	proxy := l.dial()
 	proxy.getWith("/", "X-Forwarded-For: 203.0.113.9\r\n").want(t, "403", "403 Forbidden: source_blocked\n")
@@ -125,7 +126,8 @@ func TestABanEndsATunnelThatWasMovingToAnotherWorker(t *testing.T) {
 
 func TestABanAppliesToTheClientOfAPROXYHeader(t *testing.T) {
 	t.Parallel()
-	doc := strings.Replace(routed("", startOrigin(t, respondWith(ok)).addr), `web: { `, `web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
+	doc := strings.Replace(routed("", startOrigin(t, respondWith(ok)).addr), `web: { `,
+		`web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
 	l := startLab(t, labOptions{}, doc)
 	from := func(client string) *peer { return l.dial().send("PROXY TCP4 " + client + " 192.0.2.1 40000 80\r\n") }
 	from("203.0.113.9").get("/").want(t, "200", "ok")
@@ -139,7 +141,8 @@ func TestABanAppliesToTheClientOfAPROXYHeader(t *testing.T) {
 func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 	t.Parallel()
 	const head = "trusted: [127.0.0.0/8]\nprotect: { allow: [\"2001:db8::7/128\"], ban: { logins: { statuses: \"401,429\", responses: 3, within: 1h }, other: { statuses: 500, responses: 1 } } }\n"
-	l := startLab(t, labOptions{}, head+routed("", startOrigin(t, respondWith("HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")).addr))
+	l := startLab(t, labOptions{}, head+
+		routed("", startOrigin(t, respondWith("HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")).addr))
 	proxy := l.dial()
 	fail := func(clients ...string) []stats.Offender {
 		for _, c := range clients {
@@ -154,7 +157,9 @@ func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 	if got := fail("2001:db8::7"); got != nil {
 		t.Errorf("a client of protect.allow bans its neighbours: %v", got)
 	}
-	if got, want := fail("2001:db8::3"), []stats.Offender{{Address: netip.MustParseAddr("2001:db8::"), Rule: "logins"}}; !slices.Equal(got, want) {
+	if got, want := fail("2001:db8::3"), []stats.Offender{{
+		Address: netip.MustParseAddr("2001:db8::"), Rule: "logins",
+	}}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
@@ -162,7 +167,8 @@ func TestARuleReportsAClientAtItsLastPermittedResponse(t *testing.T) {
 func TestWorkersRejectTheNetworksOfAFileExceptThoseOfAllow(t *testing.T) {
 	t.Parallel()
 	const protect = "protect: { block: [{ file: blocked.lst }], allow: [127.0.0.0/31] }\n"
-	l := startLab(t, labOptions{files: map[string][]byte{"blocked.lst": []byte("127.0.0.1\n127.0.0.2\n")}}, protect+routed("", startOrigin(t, respondWith(ok)).addr))
+	l := startLab(t, labOptions{files: map[string][]byte{"blocked.lst": []byte("127.0.0.1\n127.0.0.2\n")}}, protect+
+		routed("", startOrigin(t, respondWith(ok)).addr))
 	l.dial().get("/").want(t, "200", "ok")
 	knock(t, l, "127.0.0.2")
 	l.awaitBlocked(1)
@@ -170,7 +176,8 @@ func TestWorkersRejectTheNetworksOfAFileExceptThoseOfAllow(t *testing.T) {
 
 func TestTheLimitOfConnectionsUsesTheConfiguredSizeOfAnIPv6Client(t *testing.T) {
 	t.Parallel()
-	doc := strings.Replace(routed("", startOrigin(t, respondWith(ok)).addr), `web: { `, `web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
+	doc := strings.Replace(routed("", startOrigin(t, respondWith(ok)).addr), `web: { `,
+		`web: { proxy_protocol: { from: [127.0.0.0/8] }, `, 1)
 	l := startLab(t, labOptions{}, "limits: { per_client: 1 }\nprotect: { ipv6_prefix: 56 }\n"+doc)
 	from := func(client string) *peer { return l.dial().send("PROXY TCP6 " + client + " ::1 40000 80\r\n") }
 	from("2001:db8::1").get("/").want(t, "200", "ok")

@@ -71,7 +71,8 @@ func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
 		{"client: true", "X-Forwarded-For: 203.0.113.%d"},
 	} {
 		for _, name := range []string{"maglev", "ring_hash"} {
-			l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.0/8]\n"+poolWith("balance: "+name+", hash: { "+c.hash+" }", origins...))
+			l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.0/8]\n"+
+				poolWith("balance: "+name+", hash: { "+c.hash+" }", origins...))
 			owners := map[string]bool{}
 			for user := range 40 {
 				var first string
@@ -147,11 +148,13 @@ func TestAPoolInPanicIgnoresHealth(t *testing.T) {
 	}
 	down(2) // half of the backends are up, which is enough
 	if served[0].Load() != 0 || l.count("lbd_pool_panic_requests_total") != 0 {
-		t.Errorf("with half up: %d requests at one that is down, %v picks in panic", served[0].Load(), l.count("lbd_pool_panic_requests_total"))
+		t.Errorf("with half up: %d requests at one that is down, %v picks in panic",
+			served[0].Load(), l.count("lbd_pool_panic_requests_total"))
 	}
 	down(3)
 	if served[0].Load() != 10 || l.count("lbd_pool_panic_requests_total") != 40 {
-		t.Errorf("with a quarter up: %d requests at one that is down, %v picks in panic", served[0].Load(), l.count("lbd_pool_panic_requests_total"))
+		t.Errorf("with a quarter up: %d requests at one that is down, %v picks in panic",
+			served[0].Load(), l.count("lbd_pool_panic_requests_total"))
 	}
 }
 
@@ -197,7 +200,10 @@ func TestASlowStartBeginsWithATenthOfTheWeight(t *testing.T) {
 	want("the first backend is down", "[1]")
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
 	want("the first backend is up again", "[10 100]")
-	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}, Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: origins[1].addr}: {Drain: true}}})
+	l.proxy.SetState(state.State{
+		Health: map[lb.BackendID]lb.Health{id: lb.Up},
+		Admin:  map[lb.BackendID]state.Admin{{Pool: "app", Address: origins[1].addr}: {Drain: true}},
+	})
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{id: lb.Up}})
 	want("the second backend was drained", "[10 10]")
 
@@ -287,7 +293,8 @@ func TestAFailingBackendIsEjectedForATime(t *testing.T) {
 func TestABackendThatRefusesConnectionsIsEjected(t *testing.T) {
 	t.Parallel()
 	good := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, poolWith("outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100% }", &origin{addr: "127.0.0.1:1"}, good))
+	l := startLab(t, labOptions{},
+		poolWith("outlier: { consecutive_5xx: 2, eject: 1h, max_ejected: 100% }", &origin{addr: "127.0.0.1:1"}, good))
 	c := l.dial()
 	l.await(func() bool {
 		c.get("/").want(t, "200", "ok") // after a retry at the other backend
@@ -329,7 +336,9 @@ func TestErrorsOfTheProxyEjectNoBackend(t *testing.T) {
 			c.send(ok)
 		}
 	})
-	l := startLab(t, labOptions{}, poolWith("connections: { per_backend: 1, wait: 200ms }, outlier: { consecutive_5xx: 1, max_ejected: 100% }", slow, &origin{addr: "127.0.0.1:1"}))
+	l := startLab(t, labOptions{},
+		poolWith("connections: { per_backend: 1, wait: 200ms }, outlier: { consecutive_5xx: 1, max_ejected: 100% }",
+			slow, &origin{addr: "127.0.0.1:1"}))
 	l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: "127.0.0.1:1"}: lb.Down}})
 	first := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-reached
@@ -472,7 +481,9 @@ func TestRequestsWithAKeyWaitForTheirBackend(t *testing.T) {
 			}
 		}).addr)
 	}
-	l := startLab(t, labOptions{}, strings.Replace(pool(addrs...), "backends:", "balance: maglev, hash: { header: x-user }, connections: { requests: 1 }, backends:", 1))
+	l := startLab(t, labOptions{},
+		strings.Replace(pool(addrs...),
+			"backends:", "balance: maglev, hash: { header: x-user }, connections: { requests: 1 }, backends:", 1))
 	const get = "GET / HTTP/1.1\r\nHost: a\r\nX-User: u\r\n\r\n"
 	a, b := l.dial().send(get), l.dial()
 	first := <-asked

@@ -36,7 +36,8 @@ func TestABlockingPhaseMayExceedTheConnectTimeout(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := startOrigin(t, echo)
-			l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, impatient(routeWithFilters([]string{"f"}, closedPort(t), o.addr)))
+			l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
+				impatient(routeWithFilters([]string{"f"}, closedPort(t), o.addr)))
 			c := l.dial()
 			for range 2 {
 				c.send("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab").response().want(t, "200", "PUT / HTTP/1.1|ab")
@@ -85,7 +86,8 @@ func TestABlockingPhaseMayExceedTheQueueTimeout(t *testing.T) {
 	f := l7.Filter{Blocking: true, Upstream: func(*l7.Session, *l7.Request) error { time.Sleep(600 * time.Millisecond); return nil }}
 	o := startOrigin(t, echo)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
-		strings.Replace(routeWithFilters([]string{"f"}, o.addr), "app: {", "app: { connections: { connect_timeout: 1s, per_backend: 1 },", 1))
+		strings.Replace(routeWithFilters([]string{"f"}, o.addr), "app: {",
+			"app: { connections: { connect_timeout: 1s, per_backend: 1 },", 1))
 	var clients sync.WaitGroup
 	for range 2 {
 		clients.Go(func() {
@@ -146,7 +148,8 @@ func TestFiltersCanReadTheResponseOfAClosedHTTP2Stream(t *testing.T) {
 					} else {
 						f.Log = func(s *l7.Session, _ error) { look(s) }
 					}
-					document := listening("half_close: abort", strings.Replace(routeWithFilters([]string{"f"}, o.addr), "app: {", "app: { protocol: http2,", 1))
+					document := listening("half_close: abort",
+						strings.Replace(routeWithFilters([]string{"f"}, o.addr), "app: {", "app: { protocol: http2,", 1))
 					l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, document)
 					var clients sync.WaitGroup
 					for i := range 4 {

@@ -13,8 +13,11 @@ import (
 // cacheClient is a client of a route with the filter cache, after its first requests. Each
 // call sends a request and reads the response.
 func cacheClient(t testing.TB, cacheControl string) (once func()) {
-	response := strings.NewReplacer("Server: x", "Cache-Control: "+cacheControl, "Date:", "X-Date:").Replace(kilobyte) // an old Date makes it stale
-	l := cached(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(func(s *stock.CacheSettings) { s.Status = false })}}, []string{"cache"}, plainOrigin(t, response))
+	// an old Date makes it stale
+	response := strings.NewReplacer("Server: x", "Cache-Control: "+cacheControl, "Date:", "X-Date:").Replace(kilobyte)
+	l := cached(t, labOptions{
+		filters: map[string]l7.Filter{"cache": cacheFilter(func(s *stock.CacheSettings) { s.Status = false })},
+	}, []string{"cache"}, plainOrigin(t, response))
 	c := l.dial()
 	size := 0
 	for range 3 {

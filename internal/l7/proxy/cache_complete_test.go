@@ -80,8 +80,11 @@ func (l *lab) evictAll() {
 func (l *lab) wantNoShares() {
 	l.t.Helper()
 	m := &l.proxy.cache.Memory
-	if !poll.Until(patience, time.Millisecond, func() bool { return m.Pinned.Total.Load()|m.Abandoned.Total.Load()|m.Refreshes.Total.Load() == 0 }) {
-		l.t.Errorf("%d segments, %d fetches and %d refreshes still count", m.Pinned.Total.Load(), m.Abandoned.Total.Load(), m.Refreshes.Total.Load())
+	if !poll.Until(patience, time.Millisecond, func() bool {
+		return m.Pinned.Total.Load()|m.Abandoned.Total.Load()|m.Refreshes.Total.Load() == 0
+	}) {
+		l.t.Errorf("%d segments, %d fetches and %d refreshes still count",
+			m.Pinned.Total.Load(), m.Abandoned.Total.Load(), m.Refreshes.Total.Load())
 	}
 }
 
@@ -114,8 +117,11 @@ func TestSlowResponsesOfOneClientLeaveMemoryForOthers(t *testing.T) {
 	}
 	defer conn.Close()
 	other := newPeer(t, conn)
-	if !poll.Until(patience/3, 10*time.Millisecond, func() bool { return strings.Contains(field(other.get("/300/new").head, "cache-status"), "hit") }) {
-		t.Fatalf("the response of another client is not stored: %d segments are pinned, %+v", l.proxy.cache.Memory.Pinned.Total.Load(), l.proxy.cache.Memory.Store.Stats())
+	if !poll.Until(patience/3, 10*time.Millisecond, func() bool {
+		return strings.Contains(field(other.get("/300/new").head, "cache-status"), "hit")
+	}) {
+		t.Fatalf("the response of another client is not stored: %d segments are pinned, %+v",
+			l.proxy.cache.Memory.Pinned.Total.Load(), l.proxy.cache.Memory.Store.Stats())
 	}
 	for _, d := range slow {
 		d.complete(t)
@@ -249,7 +255,9 @@ func TestARelayedResponseContinuesBehindASmallWindow(t *testing.T) {
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
-	client := &http.Client{Timeout: patience, Transport: &http.Transport{Protocols: protocols, HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 8 << 10}}}
+	client := &http.Client{
+		Timeout: patience, Transport: &http.Transport{Protocols: protocols, HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 8 << 10}},
+	}
 	defer client.CloseIdleConnections()
 	for i := range 3 {
 		res, err := client.Get(fmt.Sprintf("http://%s/%d", l.addr, i))

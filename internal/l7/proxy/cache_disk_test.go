@@ -22,7 +22,8 @@ import (
 func newCacheDisk(t testing.TB) cache.Disk {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "disk")
-	document, err := config.Parse([]byte("cache: { disk: [ { file: "+file+", size: 256MiB, timeout: 5s } ] }\n"+pool("127.0.0.1:1")), config.Options{})
+	document, err := config.Parse([]byte("cache: { disk: [ { file: "+file+", size: 256MiB, timeout: 5s } ] }\n"+pool("127.0.0.1:1")),
+		config.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +196,8 @@ func TestASlowOrBrokenDiskFailsNoRequest(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer memory.Close()
-			store, err := cachestore.Open(memory, cachestore.Disk{File: faulty, Size: 256 << 20, Timeout: 100 * time.Millisecond, Report: func(error) {}})
+			store, err := cachestore.Open(memory,
+				cachestore.Disk{File: faulty, Size: 256 << 20, Timeout: 100 * time.Millisecond, Report: func(error) {}})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -230,7 +232,8 @@ func TestFlushWritesTheLastInvalidationsToTheDisk(t *testing.T) {
 	l.waitWritten(2)
 	l.dial().send(postTo("/a")).response()
 	l.proxy.Flush()
-	if _, err := io.Copy(io.NewOffsetWriter(copied.File, 0), io.NewSectionReader(disk.File, 0, cachedisk.HeaderSize+2*cachedisk.SegmentSize)); err != nil {
+	if _, err := io.Copy(io.NewOffsetWriter(copied.File, 0),
+		io.NewSectionReader(disk.File, 0, cachedisk.HeaderSize+2*cachedisk.SegmentSize)); err != nil {
 		t.Fatal(err)
 	}
 	l = cached(t, labOptions{disks: []cache.Disk{copied}}, []string{"cache"}, o.addr)

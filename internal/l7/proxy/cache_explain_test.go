@@ -14,7 +14,8 @@ import (
 // explain returns what a GET request with these fields would get from the cache.
 func (l *lab) explain(path string, fields map[string]string) api.CacheExplanation {
 	l.t.Helper()
-	e, err := l.proxy.ExplainCache(l.t.Context(), api.CacheQuery{Listener: "web", Scheme: "http", Host: "a.example", Target: path, Method: "GET", Header: fields})
+	e, err := l.proxy.ExplainCache(l.t.Context(),
+		api.CacheQuery{Listener: "web", Scheme: "http", Host: "a.example", Target: path, Method: "GET", Header: fields})
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -57,7 +58,9 @@ func TestTheExplanationOfTheCacheIsWhatARequestGets(t *testing.T) {
 			t.Errorf("%s: explained as %s, and the next request got %q", test.path, e.Result, status)
 		}
 	}
-	if e, err := l.proxy.ExplainCache(t.Context(), api.CacheQuery{Listener: "web", Scheme: "http", Host: "a.example", Target: "/fresh", Method: "POST"}); err != nil || e.Reason != "method" {
+	if e, err := l.proxy.ExplainCache(t.Context(), api.CacheQuery{
+		Listener: "web", Scheme: "http", Host: "a.example", Target: "/fresh", Method: "POST",
+	}); err != nil || e.Reason != "method" {
 		t.Errorf("POST: %+v, %v", e, err)
 	}
 	if _, err := l.proxy.ExplainCache(t.Context(), api.CacheQuery{Listener: "none"}); err == nil {
@@ -67,7 +70,9 @@ func TestTheExplanationOfTheCacheIsWhatARequestGets(t *testing.T) {
 
 func TestTheStoredVariantsOfAURLAreListed(t *testing.T) {
 	t.Parallel()
-	o, asked := numbered(t, "Cache-Control: max-age=60\r\nVary: Accept-Encoding, Cookie\r\nETag: \"1\"\r\nSurrogate-Key: red blue\r\nCache-Groups: \"g\"\r\n", "hello")
+	o, asked := numbered(t,
+		"Cache-Control: max-age=60\r\nVary: Accept-Encoding, Cookie\r\nETag: \"1\"\r\nSurrogate-Key: red blue\r\nCache-Groups: \"g\"\r\n",
+		"hello")
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()
 	for _, fields := range []string{"Accept-Encoding: gzip, br\r\n", "Accept-Encoding: gzip\r\nCookie: a=secret\r\n"} {
@@ -81,7 +86,8 @@ func TestTheStoredVariantsOfAURLAreListed(t *testing.T) {
 	e := l.explain("/", map[string]string{"accept-encoding": "br, gzip"})
 	got := map[string]string{}
 	for _, s := range e.Stored {
-		got[strings.Join(s.Vary, " ")] = fmt.Sprint(s.Selected, s.Status, s.Length, s.StoredSlices, s.Slices, s.Complete, s.ETag, s.Tags, s.Hits, s.TTL > 50)
+		got[strings.Join(s.Vary, " ")] = fmt.Sprint(s.Selected, s.Status, s.Length, s.StoredSlices,
+			s.Slices, s.Complete, s.ETag, s.Tags, s.Hits, s.TTL > 50)
 	}
 	want := map[string]string{
 		"accept-encoding: br,gzip cookie: (none)": `true 200 5 1 1 true"1"[red blue g] 1 true`,
@@ -101,7 +107,8 @@ func TestTheStoredSlicesOfALargeFileAreCounted(t *testing.T) {
 	var stored []api.CacheObject
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(time.Millisecond) { // the slice may still be arriving
 		stored = l.explain("/", nil).Stored
-		if len(stored) == 1 && stored[0].Length == size && stored[0].StoredBytes == cachestore.SliceSize && stored[0].StoredSlices == 1 && stored[0].Slices == all {
+		if len(stored) == 1 && stored[0].Length == size && stored[0].StoredBytes == cachestore.SliceSize &&
+			stored[0].StoredSlices == 1 && stored[0].Slices == all {
 			return
 		}
 	}

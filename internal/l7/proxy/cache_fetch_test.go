@@ -326,7 +326,9 @@ func TestAnEndlessResponseEndsWithItsClients(t *testing.T) {
 		}
 		ended <- true
 	})
-	l := cached(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(func(s *stock.CacheSettings) { s.MaxObject = 64 << 10 })}}, []string{"cache"}, o.addr)
+	l := cached(t, labOptions{
+		filters: map[string]l7.Filter{"cache": cacheFilter(func(s *stock.CacheSettings) { s.MaxObject = 64 << 10 })},
+	}, []string{"cache"}, o.addr)
 	c := l.dial().send(asking)
 	c.head()
 	c.Close()

@@ -61,7 +61,8 @@ func TestTheBackendGetsTheHostAsTheKeySpellsIt(t *testing.T) {
 func TestHostsThatAFilterReplacesShareNoResponse(t *testing.T) {
 	t.Parallel()
 	origin := l7.Filter{Upstream: func(_ *l7.Session, r *l7.Request) error { r.Host = "origin.example"; return nil }}
-	c := cached(t, labOptions{filters: map[string]l7.Filter{"origin": origin}}, []string{"origin", "cache"}, echoing(t, "x-forwarded-host").addr).dial()
+	c := cached(t, labOptions{filters: map[string]l7.Filter{"origin": origin}}, []string{"origin", "cache"},
+		echoing(t, "x-forwarded-host").addr).dial()
 	for _, status := range []string{"edge; fwd=uri-miss; ttl=60; stored", "edge; hit; ttl=60"} {
 		for _, host := range []string{"b.example", "a.example"} {
 			r := c.send("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n").response()
@@ -76,7 +77,8 @@ func TestHostsThatAFilterReplacesShareNoResponse(t *testing.T) {
 func TestTheKeyHasTheFieldsThatTheProxySets(t *testing.T) {
 	t.Parallel()
 	byAddress := cacheFilter(func(s *stock.CacheSettings) { s.Headers = []string{"x-forwarded-for"} })
-	c := cached(t, labOptions{filters: map[string]l7.Filter{"cache": byAddress}}, []string{"cache"}, echoing(t, "x-forwarded-for").addr).dial()
+	c := cached(t, labOptions{filters: map[string]l7.Filter{"cache": byAddress}}, []string{"cache"},
+		echoing(t, "x-forwarded-for").addr).dial()
 	c.get("/").want(t, "200", "127.0.0.1")
 	c.send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n").response().has(t, "cache-status", "edge; hit; ttl=60")
 }

@@ -46,7 +46,8 @@ func TestACertificateWithoutASubjectIdentifiesItsClient(t *testing.T) {
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	options := cacheWith(nil)
 	options.files = map[string][]byte{"ca.pem": clients.PEM()}
-	l := startLabTLS(t, a, options, smallCache+strings.Replace(listenerTLS(", client_ca: ca.pem", o.addr), "pool: app", "filters: [cache], pool: app", 1))
+	l := startLabTLS(t, a, options, smallCache+
+		strings.Replace(listenerTLS(", client_ca: ca.pem", o.addr), "pool: app", "filters: [cache], pool: app", 1))
 	c, _ := l.dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example", Certificates: []tls.Certificate{clients.pair("")}})
 	c.get("/").has(t, "x-number", "1")
 	c.get("/").has(t, "x-number", "2")
@@ -68,7 +69,8 @@ func TestFieldsThatChangeTheResponseAreInTheKey(t *testing.T) {
 	t.Parallel()
 	o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
 	l := startLab(t, cacheWith(func(s *stock.CacheSettings) { s.Headers = []string{"x-tenant"} }),
-		smallCache+"trusted: [\"127.0.0.0/8\"]\nproxy_headers: { forwarded: true, underscores: true }\n"+routeWithFilters([]string{"cache"}, o.addr))
+		smallCache+"trusted: [\"127.0.0.0/8\"]\nproxy_headers: { forwarded: true, underscores: true }\n"+
+			routeWithFilters([]string{"cache"}, o.addr))
 	c := l.dial()
 	for _, test := range [][2]string{
 		{"X-Other: 1", "1"},

@@ -48,7 +48,8 @@ func startOversized(t *testing.T, kib int, etag string, dynamic bool) *oversized
 			<-o.start
 		}
 	})
-	o.a, o.b = cached(t, labOptions{cache: memory}, []string{"cache"}, backend), cached(t, labOptions{cache: memory}, []string{"cache"}, backend)
+	o.a, o.b = cached(t, labOptions{cache: memory}, []string{"cache"}, backend), cached(t, labOptions{cache: memory},
+		[]string{"cache"}, backend)
 	return o
 }
 

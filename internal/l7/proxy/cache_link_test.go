@@ -63,7 +63,8 @@ func TestARequestDoesNotWaitForAFetchThatHasLostItsKey(t *testing.T) {
 			c.send(message("200 OK", "Cache-Control: max-age=60\r\n", "for all"))
 		}
 	})
-	a, b := cached(t, labOptions{cache: memory, threads: 1}, []string{"cache"}, o.addr), cached(t, labOptions{cache: memory}, []string{"cache"}, o.addr)
+	a, b := cached(t, labOptions{cache: memory, threads: 1}, []string{"cache"}, o.addr), cached(t,
+		labOptions{cache: memory}, []string{"cache"}, o.addr)
 	slow := a.dial().send("GET / HTTP/1.1\r\nHost: a.example\r\nX-Name: slow\r\n\r\n")
 	defer slow.Close()
 	slow.head()

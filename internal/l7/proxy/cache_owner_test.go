@@ -63,7 +63,9 @@ func freePort(t testing.TB) netip.AddrPort {
 // tell gives a node its view of the others.
 func (s *sharedCaches) tell(i int, nodes ...state.CacheNode) {
 	nodes = slices.Clone(nodes)
-	s.labs[i].proxy.SetState(state.State{Cache: &state.CacheSharing{Self: s.nodes[i].Name, Bind: s.nodes[i].Address, Nodes: nodes, Secrets: [][]byte{{1}}}})
+	s.labs[i].proxy.SetState(state.State{
+		Cache: &state.CacheSharing{Self: s.nodes[i].Name, Bind: s.nodes[i].Address, Nodes: nodes, Secrets: [][]byte{{1}}},
+	})
 }
 
 // relayTo copies bytes between a connection and a node's port for other caches, until the connection ends.
@@ -201,7 +203,8 @@ func TestTheBackendCompletesTheBodyOfAnOwner(t *testing.T) {
 					} else {
 						from = 0
 					}
-					c.send(fmt.Sprintf("HTTP/1.1 %s\r\nCache-Control: max-age=60\r\n%sContent-Length: %d\r\n\r\n", status, validator, len(body)-from))
+					c.send(fmt.Sprintf("HTTP/1.1 %s\r\nCache-Control: max-age=60\r\n%sContent-Length: %d\r\n\r\n",
+						status, validator, len(body)-from))
 					if c.number == 1 {
 						c.send(body[:2<<20])
 						halfSent <- true
@@ -231,7 +234,8 @@ func TestTheBackendCompletesTheBodyOfAnOwner(t *testing.T) {
 
 // What a node may not store does not reach another node.
 func TestAnOwnerSendsOnlyStoredResponses(t *testing.T) {
-	for _, lines := range []string{"Cache-Control: private, max-age=60\r\n", "Cache-Control: max-age=60\r\nSet-Cookie: user=1\r\n", "Cache-Control: no-store\r\n"} {
+	for _, lines := range []string{"Cache-Control: private, max-age=60\r\n",
+		"Cache-Control: max-age=60\r\nSet-Cookie: user=1\r\n", "Cache-Control: no-store\r\n"} {
 		o, _ := numbered(t, lines, "hello")
 		s := shareCaches(t, 2, labOptions{}, []string{"cache"}, o.addr)
 		r := s.labs[0].dial().get(s.ownedBy(1))

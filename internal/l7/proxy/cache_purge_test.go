@@ -103,7 +103,9 @@ func TestAVariantWithoutItsListIsReplaced(t *testing.T) {
 	c.get("/")
 	l.onLoop(func(th *server.Thread) {
 		cache := &cache.RouteCache{Store: l.proxy.cache.Memory.Store}
-		cache.Forget(l.proxy.cache.Threads[th.Index], []byte("http://a.example/"+l.proxy.cache.IndexOf(l.proxy.engine.View.Load().Snapshot).KeyEnds[0]), 0, time.Time{}, httpcache.None)
+		cache.Forget(l.proxy.cache.Threads[th.Index],
+			[]byte("http://a.example/"+l.proxy.cache.IndexOf(l.proxy.engine.View.Load().Snapshot).KeyEnds[0]),
+			0, time.Time{}, httpcache.None)
 	})
 	c.get("/").has(t, "cache-status", "edge; fwd=uri-miss; ttl=60; stored")
 	r := c.get("/")

@@ -178,7 +178,8 @@ func TestClientsGetTheWholeBodyIfTheWorkerThatFetchesItIsKilled(t *testing.T) {
 			requests := make(chan string, 100)
 			o := startOrigin(t, func(c *peer) {
 				requests <- c.request()
-				c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: %s\r\nContent-Length: %d\r\n\r\n%s", test.etag, len(body), body[:sent]))
+				c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nETag: %s\r\nContent-Length: %d\r\n\r\n%s",
+					test.etag, len(body), body[:sent]))
 				if len(requests) == 1 {
 					<-killed
 				}

@@ -108,7 +108,8 @@ func TestTheStaleResponseIsServedIfTheBackendIsSilent(t *testing.T) {
 			c := l.dial().send(asking)
 			o.say <- message("200 OK", "Age: 100\r\nCache-Control: max-age=50\r\n", "old end")
 			c.response().want(t, "200", "old end")
-			l.configure("cache: { memory: 64MiB }\nworkers: { processes: 1 }\n" + routed("filters: [cache], timeout: { "+timeout+" }", o.addr))
+			l.configure("cache: { memory: 64MiB }\nworkers: { processes: 1 }\n" +
+				routed("filters: [cache], timeout: { "+timeout+" }", o.addr))
 			for _, c := range []*peer{l.dial().send(asking), l.dial().send(asking)} {
 				r := c.response()
 				r.want(t, "200", "old end")
@@ -183,7 +184,8 @@ func TestA304DoesNotMakeAWeakTagStrong(t *testing.T) {
 	for range 2 {
 		c.send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\n\r\n").response().has(t, "etag", `W/"1"`)
 	}
-	c.send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\nRange: bytes=2-\r\nIf-Range: \"1\"\r\n\r\n").response().want(t, "200", "short")
+	c.send("GET / HTTP/1.1\r\nHost: a.example\r\nAccept-Encoding: gzip\r\nRange: bytes=2-\r\nIf-Range: \"1\"\r\n\r\n").response().want(t,
+		"200", "short")
 }
 
 // Another worker replaces the response after a request has read its head, and before this request
@@ -426,7 +428,9 @@ func TestClientsCannotBypassTheCacheUnlessAllowed(t *testing.T) {
 	t.Parallel()
 	for reload, want := range map[stock.CacheReload]string{stock.ReloadOff: "1", stock.ReloadTrusted: "1", stock.ReloadAll: "2"} {
 		o, _ := numbered(t, "Cache-Control: max-age=60\r\n", "hello")
-		l := cached(t, labOptions{filters: map[string]l7.Filter{"cache": cacheFilter(func(s *stock.CacheSettings) { s.Reload = reload })}}, []string{"cache"}, o.addr)
+		l := cached(t, labOptions{
+			filters: map[string]l7.Filter{"cache": cacheFilter(func(s *stock.CacheSettings) { s.Reload = reload })},
+		}, []string{"cache"}, o.addr)
 		c := l.dial()
 		c.get("/")
 		c.send("GET / HTTP/1.1\r\nHost: a.example\r\nCache-Control: no-cache\r\n\r\n").response().has(t, "x-number", want)
@@ -461,7 +465,8 @@ func TestTheKeyOfAResponse(t *testing.T) {
 
 func TestAResponseThatCanBeStoredAgainEndsTheRefusal(t *testing.T) {
 	t.Parallel()
-	secret, public := message("200 OK", "Cache-Control: private\r\n", "secret"), message("200 OK", "Cache-Control: max-age=60\r\n", "public")
+	secret, public := message("200 OK", "Cache-Control: private\r\n", "secret"), message("200 OK",
+		"Cache-Control: max-age=60\r\n", "public")
 	o, _ := scripted(t, secret, secret, public, public)
 	l := cached(t, labOptions{}, []string{"cache"}, o.addr)
 	c := l.dial()

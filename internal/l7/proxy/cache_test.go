@@ -188,7 +188,8 @@ func TestThePlaceOfTheCacheAmongTheFilters(t *testing.T) {
 			c.send("HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 3\r\n\r\nfoo")
 		}
 	})
-	l := cached(t, labOptions{filters: map[string]l7.Filter{"outer": count(&outer, "0"), "inner": count(&inner, "o1")}}, []string{"outer", "cache", "inner"}, o.addr)
+	l := cached(t, labOptions{filters: map[string]l7.Filter{"outer": count(&outer, "0"), "inner": count(&inner, "o1")}},
+		[]string{"outer", "cache", "inner"}, o.addr)
 	c := l.dial()
 	for i := range 3 {
 		r := c.get("/")
@@ -217,7 +218,8 @@ func TestTheAccessLogAndMetricsShowTheCache(t *testing.T) {
 			got[s.Name+" "+strings.Join(s.Labels[max(0, len(s.Labels)-1):], "")] = s.Value
 		}
 	}
-	for name, want := range map[string]float64{"lbd_cache_requests_total hit": 2, "lbd_cache_requests_total miss": 1, "lbd_cache_requests_total pass": 1,
+	for name, want := range map[string]float64{"lbd_cache_requests_total hit": 2, "lbd_cache_requests_total miss": 1,
+		"lbd_cache_requests_total pass":      1,
 		"lbd_cache_response_bytes_total hit": 10, "lbd_cache_fetches_total stored": 1, "lbd_cache_reasons_total method": 1} {
 		if got[name] != want {
 			t.Errorf("%s is %v, want %v", name, got[name], want)

@@ -54,7 +54,8 @@ var many = sync.OnceValues(func() (*config.Config, map[string][]byte) {
 
 // hello returns the ClientHello of a current client.
 func hello(name string) *tls.ClientHelloInfo {
-	return &tls.ClientHelloInfo{ServerName: name, SupportedVersions: []uint16{tls.VersionTLS13}, SupportedCurves: []tls.CurveID{tls.X25519, tls.CurveP256},
+	return &tls.ClientHelloInfo{ServerName: name, SupportedVersions: []uint16{tls.VersionTLS13},
+		SupportedCurves:  []tls.CurveID{tls.X25519, tls.CurveP256},
 		SignatureSchemes: []tls.SignatureScheme{tls.ECDSAWithP256AndSHA256}}
 }
 
@@ -74,7 +75,8 @@ func TestEachNameHasItsCertificate(t *testing.T) {
 	defer p.engine.CloseLoops()
 	names := &prepared(t, p, c, files).Listeners["web"].Secure.Names
 	for i := 0; i < manyCertificates; i += 997 {
-		for _, name := range []string{fmt.Sprintf("shop-%d.example", i), fmt.Sprintf("SHOP-%d.example.", i), fmt.Sprintf("www.shop-%d.example", i)} {
+		for _, name := range []string{fmt.Sprintf("shop-%d.example", i), fmt.Sprintf("SHOP-%d.example.", i),
+			fmt.Sprintf("www.shop-%d.example", i)} {
 			got, err := names.GetCertificate(hello(name))
 			if err != nil || number(t, got) != int64(i) {
 				t.Errorf("%s: got certificate %d, %v", name, number(t, got), err)
@@ -98,7 +100,10 @@ func TestNamesMayHaveCertificatesWithTwoKeyTypes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "rsa"}, NotAfter: time.Now().Add(time.Hour), DNSNames: []string{"a.example"}}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "rsa"}, NotAfter: time.Now().Add(time.Hour),
+		DNSNames: []string{"a.example"},
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.Certificate, &key.PublicKey, a.Key)
 	if err != nil {
 		t.Fatal(err)
@@ -107,9 +112,13 @@ func TestNamesMayHaveCertificatesWithTwoKeyTypes(t *testing.T) {
 	files["b.key"] = pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
 	l := startLabTLS(t, a, labOptions{files: files},
 		strings.Replace(listenerTLS("", "127.0.0.1:9"), "key: a.key }", "key: a.key }, { cert: b.pem, key: b.key }", 1))
-	for want, suite := range map[string]uint16{"ecdsa": tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, "rsa": tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256} {
+	for want, suite := range map[string]uint16{
+		"ecdsa": tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, "rsa": tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+	} {
 		for _, name := range []string{"a.example", ""} { // clients without SNI get the certificates of the default name
-			_, c := l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: name, MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{suite}})
+			_, c := l.dialTLS(&tls.Config{
+				InsecureSkipVerify: true, ServerName: name, MaxVersion: tls.VersionTLS12, CipherSuites: []uint16{suite},
+			})
 			if got := c.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
 				t.Errorf("%q: got certificate %s, want %s", name, got, want)
 			}

@@ -26,7 +26,8 @@ type connectionLab struct {
 
 func startConnectionLab(t *testing.T) *connectionLab {
 	c := &connectionLab{echo: startEchoServer(t), silent: startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) }).addr}
-	c.lab = startLab(t, labOptions{threads: 2}, fmt.Sprintf(`listeners: { web: { bind: "127.0.0.1:1" }, raw: { bind: "127.0.0.1:2", protocol: tcp, pool: app } }
+	c.lab = startLab(t, labOptions{threads: 2},
+		fmt.Sprintf(`listeners: { web: { bind: "127.0.0.1:1" }, raw: { bind: "127.0.0.1:2", protocol: tcp, pool: app } }
 routes: [{ name: stuck, match: { path: /stuck }, pool: silent }, { name: rest, pool: app }]
 pools: { app: { backends: [%q] }, silent: { backends: [%q] } }
 `, c.echo, c.silent))
@@ -98,10 +99,12 @@ func TestConnectionsAreSelectedByClientRouteBackendAndAge(t *testing.T) {
 		t.Fatalf("got %+v", found)
 	}
 	c := found.List[0]
-	if r := c.Request; c.Client.String() != l.stuck.LocalAddr().String() || r.Method+r.Host+r.Path+r.Route != "GETa/stuckstuck" || r.Age <= 0 {
+	if r := c.Request; c.Client.String() != l.stuck.LocalAddr().String() ||
+		r.Method+r.Host+r.Path+r.Route != "GETa/stuckstuck" || r.Age <= 0 {
 		t.Errorf("the oldest request is %+v of %+v", r, c)
 	}
-	if got := l.summary(stats.ConnectionSelector{Route: "stuck", Age: c.Age, RequestAge: c.Request.Age}); !strings.HasPrefix(got, "http/1 response") {
+	if got := l.summary(stats.ConnectionSelector{Route: "stuck", Age: c.Age, RequestAge: c.Request.Age}); !strings.HasPrefix(got,
+		"http/1 response") {
 		t.Errorf("its own ages select %q", got)
 	}
 }

@@ -108,7 +108,9 @@ func startEngineWith(t testing.TB, bodies map[string]l7.Filter, used []string) *
 		t.Fatal(err)
 	}
 	p.Commit(snapshot)
-	e := &engineBench{proxy: p, thread: p.server.Threads[0], done: make(chan time.Duration), request: []byte(browserRequest), response: []byte(kilobyte)}
+	e := &engineBench{
+		proxy: p, thread: p.server.Threads[0], done: make(chan time.Duration), request: []byte(browserRequest), response: []byte(kilobyte),
+	}
 	e.connect(t, snapshot.Pools[0].Members[0])
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -133,7 +135,9 @@ func (e *engineBench) connect(t testing.TB, b *engine.Backend) {
 		then()
 		s := (*th.Clients.At(th.Clients.Length - 1)).(*server.ServerH1)
 		e.servers = append(e.servers, s)
-		up := &engine.ClientH1{Thread: th.Thread, Endpoint: b.Endpoint, Limits: limits, MaxAge: time.Hour, State: engine.ClientIdle, OpenedAt: th.Loop.Now()}
+		up := &engine.ClientH1{
+			Thread: th.Thread, Endpoint: b.Endpoint, Limits: limits, MaxAge: time.Hour, State: engine.ClientIdle, OpenedAt: th.Loop.Now(),
+		}
 		fd, then = nowhere(t)
 		if err := up.Conn.Init(th.Loop, fd, up); err != nil {
 			t.Fatal(err)

@@ -174,7 +174,8 @@ func TestABackendNeverGetsTheEndOfABodyThatIsTooLarge(t *testing.T) {
 		began <- c.request() != ""
 		rest <- c.readAll()
 	})
-	c := bodyLab(t, l7.Filter{MaxBody: 5}, o.addr).dial().send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
+	c := bodyLab(t, l7.Filter{MaxBody: 5},
+		o.addr).dial().send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
 	<-began
 	c.send("4\r\ncdef\r\n0\r\n\r\n").response().want(t, "413", "413 Content Too Large: body_too_large\n")
 	if got := <-rest; strings.Contains(got, "c\r") || strings.Contains(got, "def") || strings.Contains(got, "0\r\n\r\n") {
@@ -201,7 +202,12 @@ func TestRetriesAndMirrorsSendABodyThatAFilterHasRead(t *testing.T) {
 	}
 	copies := make(chan string, 1)
 	shadow := startBackend(t, func(_ http.ResponseWriter, r *http.Request) { b, _ := io.ReadAll(r.Body); copies <- string(b) })
-	f := l7.Filter{ReadBody: 1 << 20, Request: func(s *l7.Session) (*l7.Response, error) { stock.Of(s).Mirror(s.PoolNamed("shadow")); return nil, nil }}
+	f := l7.Filter{
+		ReadBody: 1 << 20, Request: func(s *l7.Session) (*l7.Response, error) {
+			stock.Of(s).Mirror(s.PoolNamed("shadow"))
+			return nil, nil
+		},
+	}
 	document := routed("retry: { status: 503 }, filters: [f: {}]", startBackend(t, failsOnce), startBackend(t, failsOnce))
 	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, document+"  shadow: { backends: [\""+shadow+"\"] }\n").dial()
 	for _, n := range []int{10 * engine.ReplayLimit, 3} {

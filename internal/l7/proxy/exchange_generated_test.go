@@ -26,7 +26,8 @@ var withLongPage = l7.Filter{Response: func(_ *l7.Session, r *l7.Response) error
 
 // startWithLongPage runs a proxy that responds with longPage to the errors of a filter and of a backend.
 func startWithLongPage(t *testing.T, f l7.Filter, backend string) *lab {
-	return startLab(t, labOptions{filters: map[string]l7.Filter{"page": withLongPage, "f": f}}, routeWithFilters([]string{"page", "f"}, backend))
+	return startLab(t, labOptions{filters: map[string]l7.Filter{"page": withLongPage, "f": f}},
+		routeWithFilters([]string{"page", "f"}, backend))
 }
 
 // wantLongPage reads the page after the proxy has paused it.
@@ -109,7 +110,9 @@ func TestAClientThatReadsAfterItsUploadGetsALongPage(t *testing.T) {
 				read, err = client(l)
 				sent <- err
 			}()
-			if !poll.Until(patience, time.Millisecond, func() bool { return l.summary(stats.ConnectionSelector{}) == protocol+" backend reads app" }) {
+			if !poll.Until(patience, time.Millisecond, func() bool {
+				return l.summary(stats.ConnectionSelector{}) == protocol+" backend reads app"
+			}) {
 				t.Fatal("the upload is not paused:", l.summary(stats.ConnectionSelector{}))
 			}
 			(<-accepted).Close()

@@ -126,7 +126,8 @@ func TestRequestsWithLargeBodiesAreNotCopied(t *testing.T) {
 	l := startLab(t, labOptions{filters: mirrorFilters}, mirrorConfig(app.addr, shadow.addr))
 	c := l.dial()
 	send := func(n int) {
-		c.send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", n, strings.Repeat("x", n))).response().want(t, "200", "ok")
+		c.send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", n, strings.Repeat("x", n))).response().want(t,
+			"200", "ok")
 	}
 	send(engine.MaxCopyBody + 1)
 	l.awaitCopies(1)

@@ -113,7 +113,8 @@ func TestATotalTimeoutWaitsForABlockingPhase(t *testing.T) {
 		<-release
 		return p, nil
 	}}
-	document := strings.Replace(routed("timeout: { total: 100ms }, filters: [{f: {}}]", o.addr), "app: {", "app: { tls: { insecure: true },", 1)
+	document := strings.Replace(routed("timeout: { total: 100ms }, filters: [{f: {}}]", o.addr),
+		"app: {", "app: { tls: { insecure: true },", 1)
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, document)
 	c := l.dial().send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello")
 	<-blocked

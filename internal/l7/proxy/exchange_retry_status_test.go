@@ -39,7 +39,8 @@ func TestAStatusIsRetriedAtAnotherBackend(t *testing.T) {
 				t.Cleanup(s.Close)
 				backends = append(backends, s.Listener.Addr().String())
 			}
-			c := startLab(t, labOptions{}, withPoolKeys("protocol: "+protocol, routed("retry: { status: 502-504, attempts: 5 }", backends...))).dial()
+			c := startLab(t, labOptions{},
+				withPoolKeys("protocol: "+protocol, routed("retry: { status: 502-504, attempts: 5 }", backends...))).dial()
 			for _, test := range []struct {
 				request, body, status, want string
 				attempts                    int64

@@ -53,16 +53,20 @@ func TestALateResponseIsRetriedAtAnotherBackend(t *testing.T) {
 		want                 string        // the responses to two requests; the slow one has its turn among them
 	}{
 		{"GET", "timeout: { request: 300ms }", get, noResponse, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
-		{"DELETE", "timeout: { request: 300ms }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", noResponse, "200 DELETE / HTTP/1.1|, 200 DELETE / HTTP/1.1|"},
-		{"PUT with a buffered body", "timeout: { request: 300ms }", with("PUT", small), noResponse, "200 PUT / HTTP/1.1|" + small + ", 200 PUT / HTTP/1.1|" + small},
+		{"DELETE", "timeout: { request: 300ms }", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", noResponse,
+			"200 DELETE / HTTP/1.1|, 200 DELETE / HTTP/1.1|"},
+		{"PUT with a buffered body", "timeout: { request: 300ms }", with("PUT", small), noResponse, "200 PUT / HTTP/1.1|" +
+			small + ", 200 PUT / HTTP/1.1|" + small},
 		{"PUT with a body that is too large to buffer", "timeout: { request: 300ms }", with("PUT", big), noResponse, "200, 504"},
 		{"POST", "timeout: { request: 300ms }", with("POST", "ab"), noResponse, "200, 504"},
-		{"POST with retry.methods", "timeout: { request: 300ms }, retry: { methods: [POST] }", with("POST", "ab"), noResponse, "200 POST / HTTP/1.1|ab, 200 POST / HTTP/1.1|ab"},
+		{"POST with retry.methods", "timeout: { request: 300ms }, retry: { methods: [POST] }", with("POST", "ab"),
+			noResponse, "200 POST / HTTP/1.1|ab, 200 POST / HTTP/1.1|ab"},
 		{"GET without retry.methods", "timeout: { request: 300ms }, retry: { methods: [POST] }", get, noResponse, "200, 504"},
 		{"a single attempt", "timeout: { request: 300ms }, retry: { attempts: 1 }", get, noResponse, "200, 504"},
 		{"retry.on without timeout", "timeout: { request: 300ms }, retry: { on: [connect, reset, refused] }", get, noResponse, "200, 504"},
 		{"timeout.attempt", "timeout: { attempt: 300ms, request: 10s }", get, noResponse, "200 GET / HTTP/1.1|, 200 GET / HTTP/1.1|"},
-		{"POST that cannot be repeated has the full time", "timeout: { attempt: 20ms, request: 10s }", with("POST", "ab"), 200 * time.Millisecond, "200 POST / HTTP/1.1|ab, 200 late"},
+		{"POST that cannot be repeated has the full time", "timeout: { attempt: 20ms, request: 10s }",
+			with("POST", "ab"), 200 * time.Millisecond, "200 POST / HTTP/1.1|ab, 200 late"},
 		{"after an interim response", "timeout: { request: 300ms }", "GET /hint HTTP/1.1\r\nHost: a\r\n\r\n", noResponse, "103, 200"},
 		{"timeout.total", "timeout: { request: 10s, total: 300ms }", get, noResponse, "200, 504"},
 	} {
@@ -190,7 +194,8 @@ func TestGRPCCallsAreRetriedIfTheirMethodIsListed(t *testing.T) {
 			}
 		}
 	})
-	answered := []string{"HEADERS 1 :status=200 content-type=application/grpc", `DATA 1 "\x00\x00\x00\x00\x02hi"`, "HEADERS 1 grpc-status=0 end"}
+	answered := []string{"HEADERS 1 :status=200 content-type=application/grpc", `DATA 1 "\x00\x00\x00\x00\x02hi"`,
+		"HEADERS 1 grpc-status=0 end"}
 	late := "HEADERS 1 :status=200 content-type=application/grpc grpc-status=4 grpc-message=upstream_timeout content-length=0 end"
 	for name, c := range map[string]struct {
 		route string

@@ -74,7 +74,9 @@ func TestSilentHTTP3StreamsOutlastTheIdleTimeoutOfQUIC(t *testing.T) {
 	})
 	l := startLabH3(t, labOptions{}, listenerTLS("", backend))
 	l.setTimeouts(func(to *server.TimeoutsH3) { to.Check = 50 * time.Millisecond })
-	tr := &http3.Transport{TLSClientConfig: l.tlsConfig(), Dial: func(ctx context.Context, _ string, c *tls.Config, _ *quicgo.Config) (*quicgo.Conn, error) {
+	tr := &http3.Transport{TLSClientConfig: l.tlsConfig(), Dial: func(
+		ctx context.Context, _ string, c *tls.Config, _ *quicgo.Config,
+	) (*quicgo.Conn, error) {
 		return quicgo.DialAddr(ctx, l.udp, c, &quicgo.Config{HandshakeIdleTimeout: patience, MaxIdleTimeout: idle})
 	}}
 	defer tr.Close()

@@ -33,7 +33,10 @@ func TestAFetchEndsIndependentlyOfTheClientsRequest(t *testing.T) {
 		if target == "/never" {
 			limit = 200 * time.Millisecond
 		}
-		stock.Of(s).Fetch(&stock.Subrequest{Pool: s.PoolNamed("source"), Request: &l7.Request{Method: "GET", Scheme: "http", Host: "source.example", Target: target, Version: l7.HTTP11}},
+		stock.Of(s).Fetch(&stock.Subrequest{
+			Pool:    s.PoolNamed("source"),
+			Request: &l7.Request{Method: "GET", Scheme: "http", Host: "source.example", Target: target, Version: l7.HTTP11},
+		},
 			limit, func(res *l7.Response, err error) error {
 				r := result{err: err}
 				if res != nil {

@@ -30,7 +30,8 @@ func TestTheLastMalformedRequestsAreListed(t *testing.T) {
 	all := l.proxy.FailedRequests()
 	var got []string
 	for _, x := range all {
-		if x.Listener != "web" || !x.Client.IsValid() || x.Time.IsZero() || x.Error == "" || strings.Contains(string(x.Head), "hush") || strings.Contains(string(x.Head), "c2VjcmV0") || len(x.Head) > stats.MaxFailureHead {
+		if x.Listener != "web" || !x.Client.IsValid() || x.Time.IsZero() || x.Error == "" ||
+			strings.Contains(string(x.Head), "hush") || strings.Contains(string(x.Head), "c2VjcmV0") || len(x.Head) > stats.MaxFailureHead {
 			t.Errorf("got %+v: %q", x, x.Head)
 		}
 		line, _, _ := strings.Cut(string(x.Head), "\r\n")
@@ -71,7 +72,8 @@ func TestAFailedRequestIsListedWithItsCause(t *testing.T) {
 		got := ""
 		for _, r := range l.proxy.FailedRequests() {
 			r.Pool, r.Backend = "", ""
-			got += fmt.Sprintf("%s %s%s: %s: %s", map[bool]string{false: "error", true: "rejection"}[r.Rejected], r.Host, r.Path, r.Cause, r.Error)
+			got += fmt.Sprintf("%s %s%s: %s: %s",
+				map[bool]string{false: "error", true: "rejection"}[r.Rejected], r.Host, r.Path, r.Cause, r.Error)
 		}
 		if !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%q: got %q, want %q", c.response, got, c.want)

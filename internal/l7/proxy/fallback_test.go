@@ -19,7 +19,8 @@ func TestAPoolWithoutAHealthyBackendUsesItsFallbacks(t *testing.T) {
 		ask      func(*peer) string
 	}{
 		{"http", func(name string) string { return startNamedHTTP(t, name, nil) }, pool, func(c *peer) string { return c.get("/").body }},
-		{"tcp", func(name string) string { return startNamedEcho(t, name) }, tcpTo, func(c *peer) string { return c.send("name?\n").line() }},
+		{"tcp", func(name string) string { return startNamedEcho(t, name) }, tcpTo,
+			func(c *peer) string { return c.send("name?\n").line() }},
 	} {
 		ids := map[rune]lb.BackendID{
 			'a': {Pool: "app", Address: c.start("a")}, 'b': {Pool: "b", Address: c.start("b")}, 'c': {Pool: "c", Address: c.start("c")},

@@ -17,7 +17,8 @@ func upperCaseFilter() map[string]l7.Filter {
 
 func TestChangedBodiesHaveNoDigestInTheirTrailers(t *testing.T) {
 	t.Parallel()
-	o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: Content-Digest, X-T\r\n\r\n2\r\nok\r\n0\r\nContent-Digest: x\r\nX-T: 1\r\n\r\n"))
+	o := startOrigin(t,
+		respondWith("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: Content-Digest, X-T\r\n\r\n2\r\nok\r\n0\r\nContent-Digest: x\r\nX-T: 1\r\n\r\n"))
 	l := startLab(t, labOptions{filters: upperCaseFilter()}, routed("filters: [louder]", o.addr))
 	r := l.dial().get("/")
 	if r.body != "OK" || strings.Contains(r.trailer, "Digest") || !strings.Contains(r.trailer, "X-T: 1") {
@@ -55,7 +56,8 @@ func TestFiltersKnowThatABodyIsEmpty(t *testing.T) {
 		"HTTP/2":                 poolH2("http2", byHTTP2.addr),
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := startLab(t, labOptions{filters: upperCaseFilter()}, strings.Replace(document, "pool: app", "pool: app, filters: [louder]", 1))
+			l := startLab(t, labOptions{filters: upperCaseFilter()},
+				strings.Replace(document, "pool: app", "pool: app, filters: [louder]", 1))
 			runOnLoop(l, func() { l.proxy.server.Threads[0].EmptyWait = patience })
 			c := l.dial()
 			for range 2 { // the second request reuses the connection
@@ -77,7 +79,8 @@ func TestAHeadIsDelayedOnlyBriefly(t *testing.T) {
 		<-opened
 		c.send("2\r\nok\r\n0\r\n\r\n")
 	})
-	r := startLab(t, labOptions{filters: upperCaseFilter()}, strings.Replace(pool(o.addr), "pool: app", "pool: app, filters: [louder]", 1)).raw()
+	r := startLab(t, labOptions{filters: upperCaseFilter()},
+		strings.Replace(pool(o.addr), "pool: app", "pool: app, filters: [louder]", 1)).raw()
 	r.head(1, true, request("GET", "/")...)
 	r.want("HEADERS 1 :status=200 content-type=text/event-stream")
 	close(opened)

@@ -65,7 +65,8 @@ func TestConnectRunsOnceForHTTPSPassthroughAndQUIC(t *testing.T) {
 		passingThrough(plain, "vpn.example: vpn", vpn.addr))
 	handshake := func(l *lab, name string) func() error {
 		return func() error {
-			c, err := tls.DialWithDialer(&net.Dialer{Timeout: patience}, "tcp", l.addr, &tls.Config{InsecureSkipVerify: true, ServerName: name})
+			c, err := tls.DialWithDialer(&net.Dialer{Timeout: patience}, "tcp", l.addr,
+				&tls.Config{InsecureSkipVerify: true, ServerName: name})
 			if err == nil {
 				c.Close()
 			}

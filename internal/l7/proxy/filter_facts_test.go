@@ -35,7 +35,8 @@ func TestFiltersAddBoundedLogFields(t *testing.T) {
 	log := l.startLog()
 	l.dial().get("/a").want(t, "200", "ok")
 	fields, _ := (<-log.lines)["fields"].(map[string]any)
-	if long := fmt.Sprint(fields["long"]); len(fields) != telemetry.MaxOwnFields || fields["path"] != "/a\"\n" || fields["method"] != "GET" ||
+	if long := fmt.Sprint(fields["long"]); len(fields) != telemetry.MaxOwnFields || fields["path"] != "/a\"\n" ||
+		fields["method"] != "GET" ||
 		len(long) < 1000 || len(long) > 1100 {
 		t.Errorf("got %v", fields)
 	}

@@ -154,7 +154,9 @@ func TestAChoiceThatCannotBeFollowedReachesNoOtherBackend(t *testing.T) {
 func TestEachPickedServerNameIsVerified(t *testing.T) {
 	t.Parallel()
 	ca := certtest.New("ca")
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.TLS.ServerName) }))
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.WriteString(w, r.TLS.ServerName)
+	}))
 	server.TLS = &tls.Config{Certificates: []tls.Certificate{ca.Issue(time.Hour, "a", "a.example", "b.example").TLS()}}
 	server.StartTLS()
 	defer server.Close()

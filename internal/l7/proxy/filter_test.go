@@ -148,7 +148,8 @@ func TestPhasesRunInOrder(t *testing.T) {
 				// The body is sent after the head has reached the backend, so that the
 				// trace is always the same.
 				p := l.dial().send(strings.TrimSuffix(post, "hi"))
-				for !strings.Contains(tr.String(), "c.Upstream") && !strings.Contains(tr.String(), "Fail") && !strings.Contains(tr.String(), "responds") {
+				for !strings.Contains(tr.String(), "c.Upstream") && !strings.Contains(tr.String(), "Fail") &&
+					!strings.Contains(tr.String(), "responds") {
 				}
 				runOnLoop(l, func() {})
 				r := p.send("hi").response()
@@ -422,7 +423,8 @@ func TestARedirectForHTTP10HasAHost(t *testing.T) {
 func TestARouteDoesNotRedirectARequestToItself(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
-	c := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+strings.Replace(pool(o.addr), "routes:\n", "routes:\n  - { redirect: { scheme: https } }\n", 1)).dial()
+	c := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+
+		strings.Replace(pool(o.addr), "routes:\n", "routes:\n  - { redirect: { scheme: https } }\n", 1)).dial()
 	request := func(proto string) response {
 		return c.send("GET /x HTTP/1.1\r\nHost: a.example\r\nX-Forwarded-Proto: " + proto + "\r\n\r\n").response()
 	}

@@ -70,7 +70,9 @@ func TestOnlyNewClientsWaitBehindACrowd(t *testing.T) {
 			defer backend.Close()
 			text := strings.Replace(listenerTLS("", backend.Listener.Addr().String()), "backends:", "tls: { insecure: true }, backends:", 1)
 			l := startLabTLS(t, a, labOptions{}, text)
-			c := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
+			c := &tls.Config{
+				RootCAs: a.Pool(), ServerName: "a.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1),
+			}
 
 			// The crowd arrives in the middle of this handshake. The backend's handshake follows it.
 			c.VerifyConnection = func(tls.ConnectionState) error { holdGate(l); return nil }

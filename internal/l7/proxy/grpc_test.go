@@ -68,7 +68,8 @@ func TestGRPCErrorsOfTheProxyAreTrailersOnly(t *testing.T) {
 		document string
 		want     string
 	}{
-		"no route":   {strings.Replace(poolH2("grpc", dead.addr), "pool: app", "pool: app, match: { path: /other/ }", 1), "grpc-status=12 grpc-message=no_route"},
+		"no route": {strings.Replace(poolH2("grpc", dead.addr), "pool: app", "pool: app, match: { path: /other/ }", 1),
+			"grpc-status=12 grpc-message=no_route"},
 		"no backend": {poolH2("grpc", "127.0.0.1:1"), "grpc-status=14 grpc-message=connect_failed"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -146,9 +147,14 @@ func TestGRPCClientsGetAStatusForTheResponsesOfFiltersAndRoutes(t *testing.T) {
 	gate := l7.Filter{Authorizes: true, Request: func(s *l7.Session) (*l7.Response, error) {
 		switch s.Request.Header.Get("x-case") {
 		case "redirect":
-			return &l7.Response{Status: 302, Header: l7.Header{{Name: "Content-Type", Value: "text/html"}, {Name: "Location", Value: "/in"}}, Body: []byte("<a>")}, nil
+			return &l7.Response{
+				Status: 302, Header: l7.Header{{Name: "Content-Type", Value: "text/html"}, {Name: "Location", Value: "/in"}},
+				Body: []byte("<a>"),
+			}, nil
 		case "own":
-			return &l7.Response{Status: 403, Header: l7.Header{{Name: "grpc-status", Value: "8"}, {Name: "grpc-message", Value: "quota"}}}, nil
+			return &l7.Response{
+				Status: 403, Header: l7.Header{{Name: "grpc-status", Value: "8"}, {Name: "grpc-message", Value: "quota"}},
+			}, nil
 		case "error":
 			return nil, &l7.Error{Status: 401, Reason: lb.Unauthorized, Header: l7.Header{{Name: "WWW-Authenticate", Value: "Bearer"}}}
 		}
@@ -167,7 +173,8 @@ func TestGRPCClientsGetAStatusForTheResponsesOfFiltersAndRoutes(t *testing.T) {
 		r.want("HEADERS 1 :status=200 content-type=application/grpc " + want + " content-length=0 end")
 	}
 	const rest = " / HTTP/1.1\r\nHost: a\r\nX-Case: error\r\nContent-Type: application/grpc-web-text\r\n\r\n"
-	if got := l.dial().send("POST" + rest).response(); field(got.head, "grpc-status") != "16" || field(got.head, "content-type") != "application/grpc-web-text" {
+	if got := l.dial().send("POST" + rest).response(); field(got.head, "grpc-status") != "16" ||
+		field(got.head, "content-type") != "application/grpc-web-text" {
 		t.Errorf("gRPC-Web: got %+v", got)
 	}
 	if got := l.dial().send("GET" + rest).response(); got.status != "HTTP/1.1 401 Unauthorized" {

@@ -28,7 +28,9 @@ func TestARequestReachesABackendAndItsResponseReturns(t *testing.T) {
 	c := startLab(t, labOptions{}, pool(o.addr)).dial()
 	c.get("/x?y=z").want(t, "200 OK", "ok")
 	head := <-heads
-	for name, want := range map[string]string{"host": "a.example", "x-forwarded-for": "127.0.0.1", "x-forwarded-proto": "http", "x-forwarded-host": "a.example"} {
+	for name, want := range map[string]string{
+		"host": "a.example", "x-forwarded-for": "127.0.0.1", "x-forwarded-proto": "http", "x-forwarded-host": "a.example",
+	} {
 		if got := field(head, name); got != want {
 			t.Errorf("%s: got %q, want %q\n%s", name, got, want, head)
 		}
@@ -94,14 +96,21 @@ func TestBodiesAndTrailersPassBothWays(t *testing.T) {
 	t.Parallel()
 	big := strings.Repeat("0123456789abcdef", 100_000)
 	for _, c := range []struct{ name, request, origin, body, trailer string }{
-		{"a chunked request", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n", "", "POST / HTTP/1.1|abcde", ""},
-		{"a request with trailers", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-T: 1\r\n\r\n", "", "POST / HTTP/1.1|abc|X-T: 1", ""},
-		{"a large request", fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", len(big), big), "", "POST / HTTP/1.1|" + big, ""},
+		{"a chunked request", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2;x=y\r\nde\r\n0\r\n\r\n",
+			"", "POST / HTTP/1.1|abcde", ""},
+		{"a request with trailers", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-T: 1\r\n\r\n",
+			"", "POST / HTTP/1.1|abc|X-T: 1", ""},
+		{"a large request", fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", len(big), big),
+			"", "POST / HTTP/1.1|" + big, ""},
 		{"an empty POST", "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n", "", "POST / HTTP/1.1|", ""},
-		{"a chunked response", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n", "abc", ""},
-		{"a response with trailers", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-T: 1\r\n\r\n", "abc", "X-T: 1"},
-		{"a large response", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(big), big), big, ""},
-		{"a large chunked response", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", fmt.Sprintf("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(big), big), big, ""},
+		{"a chunked response", "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n", "abc", ""},
+		{"a response with trailers", "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+			"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-T: 1\r\n\r\n", "abc", "X-T: 1"},
+		{"a large response", "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+			fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(big), big), big, ""},
+		{"a large chunked response", "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+			fmt.Sprintf("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(big), big), big, ""},
 		{"an empty response", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "", ""},
 		{"no content", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 204 No Content\r\n\r\n", "", ""},
 		{"not modified", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 304 Not Modified\r\nContent-Length: 50\r\n\r\n", "", ""},
@@ -376,7 +385,8 @@ func TestForwardedFieldsOfTrustedProxiesAreKept(t *testing.T) {
 	c := startLab(t, labOptions{}, "trusted: [127.0.0.0/8]\n"+pool(o.addr)).dial()
 	c.send("GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: b\r\n\r\n").response()
 	head := <-heads
-	if got := field(head, "X-Forwarded-For") + " " + field(head, "X-Forwarded-Proto") + " " + field(head, "X-Forwarded-Host"); got != "192.0.2.1, 127.0.0.1 https b" {
+	if got := field(head, "X-Forwarded-For") + " " + field(head, "X-Forwarded-Proto") + " " +
+		field(head, "X-Forwarded-Host"); got != "192.0.2.1, 127.0.0.1 https b" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -392,7 +402,8 @@ func TestForwardedAndViaListTheProxies(t *testing.T) {
 	})
 	for _, c := range []struct{ name, trusted, fields, want string }{
 		{"no forwarded fields", "", "", `for=127.0.0.1;proto=http;host="a:80"`},
-		{"fields of an untrusted client", "", "Forwarded: for=6.6.6.6\r\nX-Forwarded-For: 6.6.6.6\r\n", `for=127.0.0.1;proto=http;host="a:80"`},
+		{"fields of an untrusted client", "", "Forwarded: for=6.6.6.6\r\nX-Forwarded-For: 6.6.6.6\r\n",
+			`for=127.0.0.1;proto=http;host="a:80"`},
 		{"fields of a trusted proxy", "trusted: [127.0.0.0/8]\n", "Forwarded: for=192.0.2.1;proto=https\r\nForwarded: for=_x\r\n",
 			`for=192.0.2.1;proto=https, for=_x, for=127.0.0.1;proto=http;host="a:80"`},
 		{"a trusted proxy with X-Forwarded-For", "trusted: [127.0.0.0/8]\n", "X-Forwarded-For: 2001:db8::1, 192.0.2.1:99, ?\r\n",
@@ -412,7 +423,8 @@ func TestForwardedAndViaListTheProxies(t *testing.T) {
 		}
 	}
 	l := startLab(t, labOptions{}, pool(o.addr))
-	if r := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nForwarded: for=6.6.6.6\r\n\r\n").response(); strings.Contains(<-heads+r.head, "edge") {
+	if r := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nForwarded: for=6.6.6.6\r\n\r\n").response(); strings.Contains(<-heads+
+		r.head, "edge") {
 		t.Error("Via, although via is not configured")
 	}
 }
@@ -505,7 +517,8 @@ func TestForwardedFieldsOfUntrustedClientsAreRemoved(t *testing.T) {
 	})
 	for trusted, want := range map[string]string{"": "", "trusted: [127.0.0.0/8]\n": "443"} {
 		c := startLab(t, labOptions{}, trusted+pool(o.addr)).dial()
-		c.send("GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-Port: 443\r\nX-Forwarded-Ssl: on\r\nX-Forwarded: y\r\n\r\n").response().want(t, "200", "ok")
+		c.send("GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-Port: 443\r\nX-Forwarded-Ssl: on\r\nX-Forwarded: y\r\n\r\n").response().want(t,
+			"200", "ok")
 		if head := <-heads; field(head, "x-forwarded-port") != want || (field(head, "x-forwarded-ssl") == "on") != (want != "") {
 			t.Errorf("%q: the backend got\n%s", trusted, head)
 		}

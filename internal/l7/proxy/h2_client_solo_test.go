@@ -75,7 +75,8 @@ func TestLongHeadsDoNotFailOtherRequests(t *testing.T) {
 				if i%5 == 0 { // a longer head, whose fields the backend accepts
 					l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n"+strings.Repeat(field(4000), 5)+"\r\n").response().want(t, "200", "ok")
 				}
-				l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n"+field(9000)+"\r\n").response().want(t, "502", "502 Bad Gateway: upstream_reset\n")
+				l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n"+field(9000)+"\r\n").response().want(t,
+					"502", "502 Bad Gateway: upstream_reset\n")
 			}
 			close(stop)
 			others.Wait()
@@ -96,7 +97,8 @@ func TestHeaderListSizesOfBackendsAreRespected(t *testing.T) {
 		}
 	}, http2.Setting{ID: http2.SettingMaxHeaderListSize, Val: 2000})
 	c := startLab(t, labOptions{}, poolH2("http2", o.addr)).dial()
-	c.send("GET / HTTP/1.1\r\nHost: a\r\nX-Long: "+strings.Repeat("x", 2000)+"\r\n\r\n").response().want(t, "431", "431 Request Header Fields Too Large: head_too_large\n")
+	c.send("GET / HTTP/1.1\r\nHost: a\r\nX-Long: "+strings.Repeat("x", 2000)+"\r\n\r\n").response().want(t,
+		"431", "431 Request Header Fields Too Large: head_too_large\n")
 	c.get("/").want(t, "204", "")
 	if n := seen.Load(); n != 1 {
 		t.Errorf("%d requests reached the backend, want 1", n)
@@ -108,7 +110,8 @@ func TestLongHeadsShareConnectionsAfterOneWasAccepted(t *testing.T) {
 	o := startH2Origin(t, 0, echoH2)
 	c := startLab(t, labOptions{}, poolH2("http2", o.addr)).dial()
 	for range 20 {
-		if r := c.send("GET / HTTP/1.1\r\nHost: a\r\nCookie: " + strings.Repeat("x", 15_000) + "\r\n\r\n").response(); !strings.HasPrefix(r.status, "HTTP/1.1 200") {
+		if r := c.send("GET / HTTP/1.1\r\nHost: a\r\nCookie: " + strings.Repeat("x", 15_000) +
+			"\r\n\r\n").response(); !strings.HasPrefix(r.status, "HTTP/1.1 200") {
 			t.Fatalf("got %q", r.status)
 		}
 	}

@@ -66,7 +66,8 @@ func echoH2(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	w.Header().Set("X-Proto", r.Proto)
 	w.Header().Set("Trailer", "X-Sum")
-	fmt.Fprintf(w, "%s %s %s %s te=%q sum=%q\n", r.Method, r.Host, r.URL, r.Header.Get("X-Forwarded-Proto"), r.Header.Get("Te"), r.Trailer.Get("X-Sum"))
+	fmt.Fprintf(w, "%s %s %s %s te=%q sum=%q\n",
+		r.Method, r.Host, r.URL, r.Header.Get("X-Forwarded-Proto"), r.Header.Get("Te"), r.Trailer.Get("X-Sum"))
 	if len(body) > 1000 {
 		body = fmt.Appendf(nil, "%d bytes", len(body))
 	}

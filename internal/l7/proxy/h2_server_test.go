@@ -161,7 +161,8 @@ func TestH2RejectsMalformedRequests(t *testing.T) {
 		{"CONNECT", []string{":method", "CONNECT", ":authority", "a:443"}, "405"},
 		{"a long URI", request("GET", "/"+strings.Repeat("x", 17<<10)), "414"},
 		{"an unknown expectation", request("GET", "/", "expect", "more"), "417"},
-		{"a large header list", request("GET", "/", "a", strings.Repeat("x", 15000), "b", strings.Repeat("x", 15000), "c", strings.Repeat("x", 15000), "d", strings.Repeat("x", 15000), "e", strings.Repeat("x", 15000)), "431"},
+		{"a large header list", request("GET", "/", "a", strings.Repeat("x", 15000), "b", strings.Repeat("x", 15000),
+			"c", strings.Repeat("x", 15000), "d", strings.Repeat("x", 15000), "e", strings.Repeat("x", 15000)), "431"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			r := l.raw()
@@ -192,7 +193,8 @@ func TestH2ResponsesKeepFramingAndFields(t *testing.T) {
 		{"chunks without trailers", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
 			[]string{"HEADERS 1 :status=200", `DATA 1 "ok"`, `DATA 1 "" end`}},
 		{"204", "HTTP/1.1 204 No Content\r\n\r\n", []string{"HEADERS 1 :status=204 end"}},
-		{"304", "HTTP/1.1 304 Not Modified\r\nContent-Length: 50\r\nETag: x\r\n\r\n", []string{"HEADERS 1 :status=304 etag=x content-length=50 end"}},
+		{"304", "HTTP/1.1 304 Not Modified\r\nContent-Length: 50\r\nETag: x\r\n\r\n",
+			[]string{"HEADERS 1 :status=304 etag=x content-length=50 end"}},
 		{"an empty body", "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", []string{"HEADERS 1 :status=200 content-length=0 end"}},
 	} {
 		t.Run(x.name, func(t *testing.T) {

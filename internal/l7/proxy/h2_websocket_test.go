@@ -15,7 +15,8 @@ import (
 )
 
 func webSocketHead(path string) []string {
-	return []string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":authority", "a.example", ":path", path, "sec-websocket-version", "13"}
+	return []string{":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":authority",
+		"a.example", ":path", path, "sec-websocket-version", "13"}
 }
 
 // acceptWebSocket accepts a WebSocket and echoes its data in upper case.
@@ -151,7 +152,8 @@ func TestWebSocketsReachAnHTTP2Backend(t *testing.T) {
 	t.Run("from HTTP/1", func(t *testing.T) {
 		p := l.dial()
 		head := p.send("GET /chat HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n").head()
-		if !strings.HasPrefix(head, "HTTP/1.1 101 ") || field(head, "sec-websocket-accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" || field(head, "upgrade") != "websocket" {
+		if !strings.HasPrefix(head, "HTTP/1.1 101 ") ||
+			field(head, "sec-websocket-accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" || field(head, "upgrade") != "websocket" {
 			t.Fatalf("got\n%s", head)
 		}
 		for _, s := range []string{"one", "two"} {

@@ -214,7 +214,8 @@ func TestSlowLogPhasesAreBounded(t *testing.T) {
 	defer close(release)
 	var blocked atomic.Int64
 	f := l7.Filter{Blocking: true, Log: func(*l7.Session, error) { blocked.Add(1); <-release }}
-	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: x }, filters: [{f: {}}] }\n")
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
+		"listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: x }, filters: [{f: {}}] }\n")
 	r := l.raw()
 	for i := range testenv.Amount(1500, 2*engine.MaxBlocking) {
 		r.c.SetDeadline(time.Now().Add(patience))

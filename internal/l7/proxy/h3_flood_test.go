@@ -234,7 +234,8 @@ func TestWebSocketsOverHTTP3(t *testing.T) {
 		c.readAll()
 	})
 	r := startLabH3(t, labOptions{}, listenerTLS("", o.addr)).raw()
-	s := r.open(section(":method", "CONNECT", ":protocol", "websocket", ":scheme", "https", ":authority", "a.example", ":path", "/chat", "sec-websocket-version", "13"))
+	s := r.open(section(":method", "CONNECT", ":protocol", "websocket", ":scheme", "https", ":authority",
+		"a.example", ":path", "/chat", "sec-websocket-version", "13"))
 	s.SetDeadline(time.Now().Add(patience))
 	in := bufio.NewReader(s)
 	status := payload(t, in)
@@ -294,7 +295,8 @@ func TestHTTP3UploadsWaitForTheBackend(t *testing.T) {
 		c.send(ok)
 	})
 	r := startLabH3(t, labOptions{}, listenerTLS("", o.addr)).raw()
-	s := r.open(section(":method", "PUT", ":scheme", "https", ":authority", "a.example", ":path", "/", "content-length", fmt.Sprint(uploadSize)))
+	s := r.open(section(":method", "PUT", ":scheme", "https", ":authority", "a.example", ":path", "/", "content-length",
+		fmt.Sprint(uploadSize)))
 	s.Write(h3.AppendData(nil, uploadSize))
 	sent := 0
 	piece := make([]byte, 64<<10)

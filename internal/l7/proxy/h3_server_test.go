@@ -66,7 +66,9 @@ func (l *labH3) tlsConfig() *tls.Config {
 
 // client returns an HTTP/3 client with a connection of its own.
 func (l *labH3) client() *http.Client {
-	tr := &http3.Transport{TLSClientConfig: l.tlsConfig(), Dial: func(ctx context.Context, _ string, tlsConfig *tls.Config, config *quicgo.Config) (*quicgo.Conn, error) {
+	tr := &http3.Transport{TLSClientConfig: l.tlsConfig(), Dial: func(
+		ctx context.Context, _ string, tlsConfig *tls.Config, config *quicgo.Config,
+	) (*quicgo.Conn, error) {
 		config = config.Clone()
 		config.HandshakeIdleTimeout = patience
 		return quicgo.DialAddr(ctx, l.udp, tlsConfig, config)

@@ -59,7 +59,8 @@ func TestHalfClosedClientsGetTheirResponses(t *testing.T) {
 		t.Run(c.name+" over TLS", func(t *testing.T) {
 			t.Parallel()
 			a := newAuthority("ca")
-			p, conn := startLabTLS(t, a, labOptions{}, listening(c.listener, listenerTLS("", o.addr))).dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
+			p, conn := startLabTLS(t, a, labOptions{},
+				listening(c.listener, listenerTLS("", o.addr))).dialTLS(&tls.Config{RootCAs: a.Pool(), ServerName: "a.example"})
 			p.send(c.sent)
 			conn.CloseWrite()
 			conn.NetConn().(*net.TCPConn).CloseWrite()

@@ -77,7 +77,8 @@ func TestAMoveDoesNotChangeWhetherARequestIsRetried(t *testing.T) {
 			t.Parallel()
 			want, unmoved := c.run(t, false)
 			if got, moved := c.run(t, true); got != want || moved != c.attempts || unmoved != c.attempts {
-				t.Errorf("got %q after %d attempts, and without a move %q after %d; want %d attempts", got, moved, want, unmoved, c.attempts)
+				t.Errorf("got %q after %d attempts, and without a move %q after %d; want %d attempts",
+					got, moved, want, unmoved, c.attempts)
 			}
 		})
 	}

@@ -83,7 +83,9 @@ func startShuttle(t *testing.T) *shuttle {
 	}
 	s.document = fmt.Sprintf(shuttleDocument, plain.Listener.Addr(), secure.Listener.Addr())
 	for i := range s.labs {
-		o := labOptions{threads: 2, stock: true, access: s.log, log: s.panics.logger(), files: map[string][]byte{"ca.pem": s.authority.PEM()}}
+		o := labOptions{
+			threads: 2, stock: true, access: s.log, log: s.panics.logger(), files: map[string][]byte{"ca.pem": s.authority.PEM()},
+		}
 		s.labs[i] = startLabTLS(t, s.authority, o, s.document)
 	}
 	s.plain = s.labs[0].addListener("plain")
@@ -223,7 +225,8 @@ func (s *shuttle) request(client *http.Client, base string) error {
 	seen := strings.Join(res.Header.Values("X-Seen"), " ")
 	if err != nil || res.StatusCode != 200 || !bytes.Equal(got, c.down) || !c.sizedDown && res.Trailer.Get("X-End") != "yes" ||
 		res.Header.Get("X-Filter") != "ran" || seen != res.Header.Get("X-Request-Id")+" "+req.URL.Scheme {
-		return fmt.Errorf("%s: %s %v, %d of %d bytes, trailers %v: %v", target, res.Status, res.Header, len(got), len(c.down), res.Trailer, err)
+		return fmt.Errorf("%s: %s %v, %d of %d bytes, trailers %v: %v",
+			target, res.Status, res.Header, len(got), len(c.down), res.Trailer, err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -46,7 +46,8 @@ func startReloads(s *shuttle) *reloads {
 func (r *reloads) reload() []string {
 	oneOf := func(all ...string) string { return all[rand.N(len(all))] }
 	filters := func() string {
-		return oneOf("", ", filters: [request_id]", ", filters: [headers: { response: { set: { a: b } } }]", ", filters: [headers: { request: { set: { a: b } } }]")
+		return oneOf("", ", filters: [request_id]", ", filters: [headers: { response: { set: { a: b } } }]",
+			", filters: [headers: { request: { set: { a: b } } }]")
 	}
 	names := []string{"left", "right"}
 	if rand.N(4) == 0 {
@@ -81,7 +82,8 @@ func (r *reloads) beforeMove(from *lab) {
 	for _, addr := range r.sockets[from] {
 		request, head := "GET /roam HTTP/1.1\r\nHost: a\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n"
 		if rand.N(2) == 0 {
-			request, head = strings.Replace(upgradeToEcho, "/", "/roam", 1), "HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
+			request, head = strings.Replace(upgradeToEcho,
+				"/", "/roam", 1), "HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
 		}
 		client := newPeer(r.t, dialHandoverClient(r.t, addr, "").Conn).send(request)
 		select {

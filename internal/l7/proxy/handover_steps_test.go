@@ -68,9 +68,11 @@ func TestHTTP1ExchangesMoveAtEachStep(t *testing.T) {
 		switched  = "b>HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\n"
 	)
 	for name, steps := range map[string][]string{
-		"Expect": {post + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n", "b+", head, "b>HTTP/1.1 100 Continue\r\n\r\n", "c<100 Continue",
+		"Expect": {post + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n", "b+", head,
+			"b>HTTP/1.1 100 Continue\r\n\r\n", "c<100 Continue",
 			"c>X", "b<X", "c>Y", "b<Y", sized + "ok", "c<ok"},
-		"pipelining": {get + "GET /2 HTTP/1.1\r\nHost: a\r\n\r\nGET /3 HT", "b+", head, sized + "<1", "b+", "b</2", sized + "<2", "c<<1", "c<<2",
+		"pipelining": {get + "GET /2 HTTP/1.1\r\nHost: a\r\n\r\nGET /3 HT", "b+", head, sized +
+			"<1", "b+", "b</2", sized + "<2", "c<<1", "c<<2",
 			"c>TP/1.1\r\nHost: a\r\n\r\n", "b+", "b</3", sized + "<3", "c<<3"},
 		"HEAD":           {"c>HEAD / HTTP/1.1\r\nHost: a\r\n\r\n", "b+", head, sized, "c<\r\n\r\n", get, "b+", head, sized + "ok", "c<ok"},
 		"until close":    {get, "b+", head, "b>HTTP/1.1 200 OK\r\n\r\nX", "c<1\r\nX\r\n", "b>Y", "c<1\r\nY\r\n", "b.", "c<0\r\n\r\n"},

@@ -231,7 +231,8 @@ func TestOpenConnectionsMoveToAnotherProxyAndBack(t *testing.T) {
 // A drained backend must not look empty while its last connection moves.
 func TestAConnectionThatMovesAlwaysCountsForItsBackend(t *testing.T) {
 	t.Parallel()
-	document := "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\npools:\n  app: { backends: [\"" + startEchoServer(t) + "\"] }\n"
+	document := "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\npools:\n  app: { backends: [\"" +
+		startEchoServer(t) + "\"] }\n"
 	from, to := startLab(t, labOptions{}, document), startLab(t, labOptions{}, document)
 	client := dialHandoverClient(t, from.addr, "")
 	if err := client.echo(); err != nil {

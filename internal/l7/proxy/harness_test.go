@@ -71,7 +71,10 @@ func startLab(t testing.TB, o labOptions, document string) *lab {
 	for name, f := range o.filters {
 		filters[name] = func(config.Node) (l7.Filter, error) { return f, nil }
 	}
-	p, err := New(Options{Threads: max(1, o.threads), Filters: filters, Log: o.log, Access: o.access, Span: o.span, Flight: o.flight, Cache: o.cache, Disks: o.disks, Limits: o.limits})
+	p, err := New(Options{
+		Threads: max(1, o.threads), Filters: filters, Log: o.log, Access: o.access, Span: o.span,
+		Flight: o.flight, Cache: o.cache, Disks: o.disks, Limits: o.limits,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -381,7 +384,9 @@ func (p *peer) closeWrite() { p.Conn.(*net.TCPConn).CloseWrite() }
 // startLabWithTimeouts runs a proxy with short timeouts.
 func startLabWithTimeouts(t testing.TB, head, keepAlive time.Duration, document string) *lab {
 	l := startLab(t, labOptions{}, document)
-	l.setTimeouts(server.ClientTimeouts{Head: head, KeepAlive: keepAlive, Linger: 200 * time.Millisecond, Handshake: server.HandshakeTimeout})
+	l.setTimeouts(server.ClientTimeouts{
+		Head: head, KeepAlive: keepAlive, Linger: 200 * time.Millisecond, Handshake: server.HandshakeTimeout,
+	})
 	return l
 }
 

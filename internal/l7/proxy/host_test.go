@@ -32,8 +32,10 @@ func TestBackendsGetAHostForRequestsWithoutOne(t *testing.T) {
 func TestRoutesMatchMethodsWithoutCase(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, func(c *peer) { c.request(); c.send(ok) })
-	document := strings.Replace(routed("", o.addr), "routes:\n", "routes:\n  - { match: { method: [POST] }, respond: { status: 401 } }\n", 1)
-	if got := startLab(t, labOptions{}, document).dial().send("post / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").response(); !strings.Contains(got.status, "401") {
+	document := strings.Replace(routed("", o.addr),
+		"routes:\n", "routes:\n  - { match: { method: [POST] }, respond: { status: 401 } }\n", 1)
+	if got := startLab(t, labOptions{},
+		document).dial().send("post / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n").response(); !strings.Contains(got.status, "401") {
 		t.Errorf("got %s, want 401", got.status)
 	}
 }

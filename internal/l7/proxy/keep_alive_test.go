@@ -10,7 +10,9 @@ import (
 func TestAnnouncedRequestLimitsAreRespected(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	for announced, want := range map[string]int64{"": 1, "timeout=5, max=100": 1, "timeout=5, max=2": 2, "max=1": 4, "max=0": 4, "timeout=0": 4, "Timeout=0": 4, "5": 1} {
+	for announced, want := range map[string]int64{
+		"": 1, "timeout=5, max=100": 1, "timeout=5, max=2": 2, "max=1": 4, "max=0": 4, "timeout=0": 4, "Timeout=0": 4, "5": 1,
+	} {
 		o := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nKeep-Alive: "+announced+"\r\nContent-Length: 2\r\n\r\nok"))
 		c := startLab(t, labOptions{}, pool(o.addr)).dial()
 		for range 4 {
@@ -50,7 +52,8 @@ func TestUpgradeFieldsOfA426AreForwarded(t *testing.T) {
 			res := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n" + wish + "\r\n").response()
 			res.want(t, "426", "no")
 			nominated := field(res.head, "connection")
-			if field(res.head, "upgrade") != "websocket" || !strings.HasSuffix(nominated, "upgrade") || strings.HasPrefix(nominated, "close") != (wish != "") {
+			if field(res.head, "upgrade") != "websocket" || !strings.HasSuffix(nominated, "upgrade") ||
+				strings.HasPrefix(nominated, "close") != (wish != "") {
 				t.Errorf("%q, %q: got %s", connection, wish, res.head)
 			}
 		}

@@ -23,7 +23,8 @@ func startHolding(t *testing.T, rate stock.Rate) *sharedCaches {
 		c.send("HTTP/1.1 200 OK\r\nContent-Length: 1\r\nConnection: close\r\n\r\n")
 		c.send(c.body(1))
 	})
-	return startLimiting(t, 3, rate, fmt.Sprintf("routes: [ { filters: [limit], pool: app } ]\npools: { app: { backends: [%q] } }\n", o.addr))
+	return startLimiting(t, 3, rate,
+		fmt.Sprintf("routes: [ { filters: [limit], pool: app } ]\npools: { app: { backends: [%q] } }\n", o.addr))
 }
 
 // hold sends 80 requests of a user at once, spread over nodes, and returns those in progress.
@@ -51,7 +52,9 @@ func (s *sharedCaches) hold(user string, nodes ...int) (held []*peer) {
 // inFlightAt returns the number of a user's requests that a node counts as their owner.
 func (s *sharedCaches) inFlightAt(node int, user string) int {
 	p := s.labs[node].proxy
-	key := p.engine.View.Load().Routes[0].Chain.Filters[0].Rate(&l7.Session{Request: &l7.Request{Header: l7.Header{{Name: "x-user", Value: user}}}}).Key
+	key := p.engine.View.Load().Routes[0].Chain.Filters[0].Rate(&l7.Session{
+		Request: &l7.Request{Header: l7.Header{{Name: "x-user", Value: user}}},
+	}).Key
 	use, _ := p.engine.Limits.Acquire(key, 0)
 	defer p.engine.Limits.Release(use)
 	return p.engine.Limits.Count(use) - 1

@@ -31,11 +31,12 @@ func startLimiting(t *testing.T, n int, rate stock.Rate, routes string) *sharedC
 	s := &sharedCaches{t: t}
 	for i := range n {
 		counts := new(stock.Counts)
-		limit := stock.Extend(l7.Filter{Name: "limit"}, stock.Extras{Share: func(c *stock.Counts) { *counts = *c }, Rate: func(s *l7.Session) stock.Rate {
-			r := rate
-			r.Key = counts.Key(s.Request.Header.Get("x-user"))
-			return r
-		}})
+		limit := stock.Extend(l7.Filter{Name: "limit"},
+			stock.Extras{Share: func(c *stock.Counts) { *counts = *c }, Rate: func(s *l7.Session) stock.Rate {
+				r := rate
+				r.Key = counts.Key(s.Request.Header.Get("x-user"))
+				return r
+			}})
 		l := startLab(t, labOptions{threads: 2, filters: map[string]l7.Filter{"limit": limit}},
 			"cluster: { bind: \"127.0.0.1:7946\" }\nlisteners: { web: { bind: \"127.0.0.1:1\" } }\n"+routes)
 		l.proxy.limiter.RateWait = patience // a busy host must not end the wait
@@ -130,7 +131,9 @@ func (s *sharedCaches) userOf(node int) string {
 	for range 1000 {
 		s.tried++
 		user := fmt.Sprint(s.tried)
-		if key := rate(&l7.Session{Request: &l7.Request{Header: l7.Header{{Name: "x-user", Value: user}}}}).Key; c.Nodes[c.Owners.Pick(key)].Name == s.nodes[node].Name {
+		if key := rate(&l7.Session{
+			Request: &l7.Request{Header: l7.Header{{Name: "x-user", Value: user}}},
+		}).Key; c.Nodes[c.Owners.Pick(key)].Name == s.nodes[node].Name {
 			return user
 		}
 	}
@@ -191,7 +194,10 @@ func TestLongMessagesToANodeShareItsConnection(t *testing.T) {
 	th, solo := s.labs[0].proxy.server.Threads[0], make(chan bool)
 	th.Loop.Post(func() {
 		n := s.labs[0].proxy.peers.Nodes().Nodes[1]
-		n.Call(th.Thread, clusterlimit.MethodCount, strings.Repeat("A", clusterlimit.MaxRateBatch*clusterlimit.RateSize*4/3), func(string, bool) {})
+		n.Call(th.Thread, clusterlimit.MethodCount, strings.Repeat("A", clusterlimit.MaxRateBatch*clusterlimit.RateSize*4/3), func(
+			string, bool,
+		) {
+		})
 		solo <- th.Active[len(th.Active)-1].Upstream.(*engine.RequestH2).Client.Solo
 	})
 	if <-solo {

@@ -15,7 +15,8 @@ import (
 // poolWithoutUploads returns a configuration that rejects requests below /deny, and sends
 // others to the backend.
 func poolWithoutUploads(backend string) string {
-	return "limits: { head: 1KiB }\n" + strings.Replace(pool(backend), "routes:", "routes:\n  - { match: { path: /deny }, respond: { status: 403, body: no } }", 1)
+	return "limits: { head: 1KiB }\n" +
+		strings.Replace(pool(backend), "routes:", "routes:\n  - { match: { path: /deny }, respond: { status: 403, body: no } }", 1)
 }
 
 // Most clients send their whole request before they read.
@@ -72,7 +73,8 @@ func TestLingeringIsBounded(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			document := strings.Replace(pool("127.0.0.1:1"), "routes:", "routes:\n  - { match: { path: /deny }, respond: { status: 403 } }", 1)
+			document := strings.Replace(pool("127.0.0.1:1"),
+				"routes:", "routes:\n  - { match: { path: /deny }, respond: { status: 403 } }", 1)
 			l := startLab(t, labOptions{}, c.document+document)
 			l.setTimeouts(server.ClientTimeouts{Head: patience, KeepAlive: patience, Linger: c.silence, Handshake: patience})
 			p := l.dial().send(refused)

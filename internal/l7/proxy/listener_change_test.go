@@ -47,14 +47,15 @@ func TestAKeptConnectionFollowsItsAddress(t *testing.T) {
 		after, status string // "": no further response
 		closes        bool
 	}{
-		"other filters":         {`web: { ` + both + https + deny + ` }`, "403", false},
-		"renamed":               {`new: { ` + both + https + ` }`, "200", true},
-		"moved":                 {`web: { ` + one + https + ` }, new: { ` + two + https + deny + ` }`, "403", true},
-		"removed":               {`web: { ` + one + https + deny + ` }`, "421", true},
-		"removed, no filter":    {`web: { ` + one + https + ` }`, "200", true},
-		"certificates needed":   {`web: { ` + both + mutual + ` }`, "", true},
-		"moved to mutual TLS":   {`web: { ` + one + https + deny + ` }, new: { ` + two + mutual + ` }`, "", true},
-		"certificates optional": {`web: { ` + both + strings.Replace(mutual, "client_ca", "client_auth: optional, client_ca", 1) + ` }`, "200", true},
+		"other filters":       {`web: { ` + both + https + deny + ` }`, "403", false},
+		"renamed":             {`new: { ` + both + https + ` }`, "200", true},
+		"moved":               {`web: { ` + one + https + ` }, new: { ` + two + https + deny + ` }`, "403", true},
+		"removed":             {`web: { ` + one + https + deny + ` }`, "421", true},
+		"removed, no filter":  {`web: { ` + one + https + ` }`, "200", true},
+		"certificates needed": {`web: { ` + both + mutual + ` }`, "", true},
+		"moved to mutual TLS": {`web: { ` + one + https + deny + ` }, new: { ` + two + mutual + ` }`, "", true},
+		"certificates optional": {`web: { ` + both +
+			strings.Replace(mutual, "client_ca", "client_auth: optional, client_ca", 1) + ` }`, "200", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := newAuthority("ca")

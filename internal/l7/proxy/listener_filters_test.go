@@ -56,7 +56,9 @@ func TestAMisdirectedRequestPassesOnlyTheFiltersOfResponses(t *testing.T) {
 
 func TestALimitOfAListenerOverTheClusterServesOtherNodes(t *testing.T) {
 	t.Parallel()
-	filters := map[string]l7.Filter{"limit": stock.Extend(l7.Filter{}, stock.Extras{Rate: func(*l7.Session) stock.Rate { return stock.Rate{} }})}
+	filters := map[string]l7.Filter{
+		"limit": stock.Extend(l7.Filter{}, stock.Extras{Rate: func(*l7.Session) stock.Rate { return stock.Rate{} }}),
+	}
 	l := startLab(t, labOptions{filters: filters}, `cluster: { bind: "127.0.0.1:7946" }
 listeners: { web: { bind: "127.0.0.1:1", filters: [limit] } }`)
 	if l.proxy.engine.View.Load().Listeners[engine.PeerListener] == nil {

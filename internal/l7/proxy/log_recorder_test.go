@@ -40,11 +40,13 @@ func TestTheFlightRecorderHasTheLastRequests(t *testing.T) {
 	copied := make(chan []byte)
 	l.proxy.server.Threads[0].Loop.Post(func() { copied <- slices.Clone(memory) })
 	got := telemetry.ReadRecorder(<-copied)
-	if len(got.Requests) != telemetry.RecordsPerThread || got.Begun != telemetry.RecordsPerThread+11 || got.Ended != got.Begun-1 || got.Failed != 0 {
+	if len(got.Requests) != telemetry.RecordsPerThread || got.Begun != telemetry.RecordsPerThread+11 ||
+		got.Ended != got.Begun-1 || got.Failed != 0 {
 		t.Fatalf("%d requests are kept of %d, %d ended, %d failed", len(got.Requests), got.Begun, got.Ended, got.Failed)
 	}
 	last, before := got.Requests[0], got.Requests[1]
-	if !last.UnderWay || !strings.HasPrefix(last.Path, "/never/x") || last.Method != "GET" || last.Listener != "web" || !strings.HasPrefix(last.Route, "route:") {
+	if !last.UnderWay || !strings.HasPrefix(last.Path, "/never/x") || last.Method != "GET" || last.Listener != "web" ||
+		!strings.HasPrefix(last.Route, "route:") {
 		t.Errorf("the one under way is %+v", last)
 	}
 	if before.UnderWay || before.Status != 200 || before.Path != "/done" || before.Took <= 0 {

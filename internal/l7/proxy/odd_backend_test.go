@@ -23,7 +23,8 @@ func TestIrregularResponsesAreNormalised(t *testing.T) {
 			l := startLab(t, labOptions{}, pool(startOrigin(t, respondWith(response)).addr))
 			raw := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").readAll()
 			lines := strings.Split(raw, "\r\n")
-			if strings.ContainsAny(strings.Join(lines, ""), "\r\n\x00") || !strings.Contains(strings.Join(strings.Fields(raw), " "), "X-A: a b") || !strings.Contains(raw, "ok") {
+			if strings.ContainsAny(strings.Join(lines, ""), "\r\n\x00") ||
+				!strings.Contains(strings.Join(strings.Fields(raw), " "), "X-A: a b") || !strings.Contains(raw, "ok") {
 				t.Errorf("got %q", raw)
 			}
 			res, body := l.do(l.h2c(), "GET", "/", nil)
@@ -44,7 +45,8 @@ func TestTunnelsIgnoreContentLength(t *testing.T) {
 		})
 		c := startLab(t, labOptions{}, pool(o.addr)).dial()
 		res := c.send(upgradeToEcho).response()
-		if got := c.body(5); !strings.HasPrefix(res.status, "HTTP/1.1 101") || field(res.head, "transfer-encoding")+field(res.head, "content-length") != "" || got != "hello" {
+		if got := c.body(5); !strings.HasPrefix(res.status, "HTTP/1.1 101") ||
+			field(res.head, "transfer-encoding")+field(res.head, "content-length") != "" || got != "hello" {
 			t.Errorf("%s: got %q, %q", framing, res, got)
 		}
 	}

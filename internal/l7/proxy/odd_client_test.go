@@ -26,7 +26,8 @@ func TestTLSClientsMayOfferOldProtocols(t *testing.T) {
 		}
 	}
 	for _, other := range []string{"ftp", "h3", "acme-tls/1"} { // RFC 7301 section 3.2; nginx rejects them, HAProxy does not
-		if conn, err := tls.Dial("tcp", l.addr, &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", NextProtos: []string{other}}); err == nil {
+		if conn, err := tls.Dial("tcp", l.addr,
+			&tls.Config{RootCAs: a.Pool(), ServerName: "a.example", NextProtos: []string{other}}); err == nil {
 			conn.Close()
 			t.Errorf("a client that speaks only %s is served", other)
 		}

@@ -44,7 +44,9 @@ func (tr *trace) phases(phases ...string) string {
 }
 
 // blockingFilters has sets of blocking filters in a chain of a, b and c.
-var blockingFilters = map[string]string{"no blocking filter": "", "all filters block": "abc", "the middle filter blocks": "b", "the outer filters block": "ac"}
+var blockingFilters = map[string]string{
+	"no blocking filter": "", "all filters block": "abc", "the middle filter blocks": "b", "the outer filters block": "ac",
+}
 
 // tracedChain returns three filters that record their calls.
 func tracedChain(tr *trace, blocking string, change func(map[string]l7.Filter)) map[string]l7.Filter {
@@ -153,9 +155,12 @@ func TestARetryRunsOnlyThePhasesOfAnAttempt(t *testing.T) {
 			tr.awaitLog(l)
 			first := "a.Request b.Request c.Request a.Pick b.Pick c.Pick a.Upstream b.Upstream c.Upstream "
 			_, second, _ := strings.Cut(tr.phases("Request", "Pick", "Upstream", "Retry", "RequestBody"), " a.Request b.Request c.Request ")
-			second = strings.ReplaceAll(strings.ReplaceAll(strings.ReplaceAll(second, "a.RequestBody ", ""), "b.RequestBody ", ""), "c.RequestBody ", "")
+			second = strings.ReplaceAll(strings.ReplaceAll(strings.ReplaceAll(second, "a.RequestBody ", ""), "b.RequestBody ", ""),
+				"c.RequestBody ", "")
 			want := "a.Pick b.Pick c.Pick a.Upstream b.Upstream c.Upstream a.Retry b.Retry c.Retry a.Pick b.Pick c.Pick a.Upstream b.Upstream c.Upstream"
-			if second != want || !strings.HasPrefix(tr.phases("Request", "Pick", "Upstream"), strings.TrimSuffix(first, " ")[:len("a.Request b.Request c.Request")]) {
+			if second != want ||
+				!strings.HasPrefix(tr.phases("Request", "Pick", "Upstream"),
+					strings.TrimSuffix(first, " ")[:len("a.Request b.Request c.Request")]) {
 				t.Errorf("got  %s\nwant %s", second, want)
 			}
 			if n := strings.Count(tr.String(), "a.RequestBody"); n != 2 {
@@ -182,7 +187,8 @@ func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
 				c.send(c.line() + "\n")
 				c.readAll()
 			})
-			l := startLab(t, labOptions{filters: tracedChain(tr, blocking, nil)}, listening("early_hints: all", routeWithFilters([]string{"a", "b", "c"}, o.addr)))
+			l := startLab(t, labOptions{filters: tracedChain(tr, blocking, nil)},
+				listening("early_hints: all", routeWithFilters([]string{"a", "b", "c"}, o.addr)))
 			c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 			if r := c.response(); !strings.HasPrefix(r.status, "HTTP/1.1 103") {
 				t.Errorf("got %q", r.status)
@@ -204,7 +210,8 @@ func TestInterimResponsesAndTheBytesOfTunnelsPassNoPhase(t *testing.T) {
 				t.Errorf("got %q", got)
 			}
 			c.Close()
-			if got := tr.awaitLog(l); strings.Contains(got, "Body") || strings.Count(got, "Response") != 3 || !strings.Contains(got, "a.Log") {
+			if got := tr.awaitLog(l); strings.Contains(got, "Body") || strings.Count(got, "Response") != 3 ||
+				!strings.Contains(got, "a.Log") {
 				t.Errorf("got %s", got)
 			}
 		})

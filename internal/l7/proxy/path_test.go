@@ -14,7 +14,8 @@ func TestNoSpellingOfAPathAvoidsItsRoute(t *testing.T) {
 			c.send(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(line), line))
 		}
 	})
-	document := strings.Replace(routed("", o.addr), "routes:\n", "routes:\n  - { match: { path: /auth/ }, respond: { status: 401 } }\n  - { match: { path: \"=/~me\" }, respond: { status: 202 } }\n", 1)
+	document := strings.Replace(routed("", o.addr), "routes:\n",
+		"routes:\n  - { match: { path: /auth/ }, respond: { status: 401 } }\n  - { match: { path: \"=/~me\" }, respond: { status: 202 } }\n", 1)
 	for _, normalize := range []string{"", ", normalize: true"} {
 		c := startLab(t, labOptions{}, strings.Replace(document, `"127.0.0.1:1"`, `"127.0.0.1:1"`+normalize, 1)).dial()
 		for path, want := range map[string]string{

@@ -34,7 +34,8 @@ func TestResultsDoNotDependOnHowBytesAreSplit(t *testing.T) {
 		go writePieces(c.Conn, wire.String(), random.Uint64())
 		for i, w := range want {
 			if r := c.response(); !strings.HasPrefix(r.status, "HTTP/1.1 200") || r.body != w {
-				t.Fatalf("seed %d, response %d: %q, %d bytes; want %d\n got %q\nwant %q", seed, i, r.status, len(r.body), len(w), shorten(r.body), shorten(w))
+				t.Fatalf("seed %d, response %d: %q, %d bytes; want %d\n got %q\nwant %q",
+					seed, i, r.status, len(r.body), len(w), shorten(r.body), shorten(w))
 			}
 		}
 		c.Close()

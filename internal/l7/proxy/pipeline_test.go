@@ -20,7 +20,8 @@ func TestPipelinedRequestsWaitForTheClientToRead(t *testing.T) {
 	t.Parallel()
 	const requests = 3000
 	page := strings.Repeat("x", 8<<10)
-	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
+	l := startLab(t, labOptions{},
+		"listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
 	c := l.dial()
 	sent := make(chan bool)
 	go func() {
@@ -71,7 +72,9 @@ func TestSlowClientsGetTheWholeLastResponse(t *testing.T) {
 	large := strings.Repeat("x", 9<<20)
 	f := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) { return &l7.Response{Status: 200, Body: []byte(large)}, nil }}
 	l := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, "127.0.0.1:1"))
-	l.setTimeouts(server.ClientTimeouts{Head: patience, KeepAlive: 50 * time.Millisecond, Linger: 50 * time.Millisecond, Handshake: patience})
+	l.setTimeouts(server.ClientTimeouts{
+		Head: patience, KeepAlive: 50 * time.Millisecond, Linger: 50 * time.Millisecond, Handshake: patience,
+	})
 	for name, ends := range map[string]bool{"kept alive": false, "ended by the client": true} {
 		t.Run(name, func(t *testing.T) {
 			c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -137,7 +140,8 @@ func TestEmptyLinesAreNotRequests(t *testing.T) {
 func TestPipelinedRequestsBeforeAFINGetResponses(t *testing.T) {
 	t.Parallel()
 	page := strings.Repeat("x", 8<<10)
-	l := startLab(t, labOptions{}, "listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
+	l := startLab(t, labOptions{},
+		"listeners: { web: { bind: \"127.0.0.1:1\" } }\nroutes:\n  - { respond: { status: 200, body: "+page+" } }\n")
 	c, busy := dialSmall(l), make(chan bool)
 	l.proxy.server.Threads[0].Loop.Post(func() { <-busy }) // so that it sees the requests and the FIN together
 	c.send(strings.Repeat("GET / HTTP/1.1\r\nHost: a\r\n\r\n", 100)).closeWrite()

@@ -87,7 +87,8 @@ func TestCancelRequestsReachEachBackendThatMayHaveTheSession(t *testing.T) {
 		addresses[0] + `", "127.0.0.1:1", "` + addresses[1] + "\"] }\n"
 	two += namedPool("spare", addresses[3])
 	l := startLabTLS(t, a, labOptions{},
-		streamTLS(", alpn: postgresql", "pool: two, server_names: { b.example: other, c.example: two }", two, namedPool("other", addresses[2])))
+		streamTLS(", alpn: postgresql", "pool: two, server_names: { b.example: other, c.example: two }",
+			two, namedPool("other", addresses[2])))
 	for secure, want := range map[bool][4]int{true: {1, 1, 0, 1}, false: {1, 1, 1, 1}} {
 		var c net.Conn
 		if secure {

@@ -94,7 +94,8 @@ func New(o Options) (*Proxy, error) {
 // be Options.Threads + 2, so that a loop need not wait for the garbage collector or a TLS handshake.
 func (p *Proxy) Run(ctx context.Context) error {
 	defer p.cache.Close()
-	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run, func(ctx context.Context) { engine.RunPreemption(ctx, p.engine) }, p.watchLoops,
+	return p.engine.Run(ctx, p.server.WatchMemory, p.limiter.Run,
+		func(ctx context.Context) { engine.RunPreemption(ctx, p.engine) }, p.watchLoops,
 		p.filters.Run)
 }
 

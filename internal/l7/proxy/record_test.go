@@ -132,7 +132,8 @@ pools:
 				t.Errorf("counted %v times", n)
 			}
 			reason, _ := line["reason"].(string)
-			if n := sumSamples(after, "lbd_request_failures_total", reason) - sumSamples(before, "lbd_request_failures_total", reason); reason != "" && n != 1 {
+			if n := sumSamples(after, "lbd_request_failures_total", reason) - sumSamples(before,
+				"lbd_request_failures_total", reason); reason != "" && n != 1 {
 				t.Errorf("reason %s counted %v times", reason, n)
 			}
 		})
@@ -157,10 +158,12 @@ func summarizeLine(m map[string]any, origin, dead string) string {
 		}
 	}
 	client, _, err := net.SplitHostPort(text("client"))
-	if client != "127.0.0.1" || err != nil || text("listener") != "web" || m["duration"] == nil || len(text("time")) != len("2026-03-01T12:00:00.007Z") {
+	if client != "127.0.0.1" || err != nil || text("listener") != "web" || m["duration"] == nil ||
+		len(text("time")) != len("2026-03-01T12:00:00.007Z") {
 		words = append(words, "without client, listener, duration or time")
 	}
-	return strings.Join(words, " ") + fmt.Sprintf(" attempts=%v in=%v out=%v id=%s", m["attempts"], m["bytes_in"], m["bytes_out"], text("request_id"))
+	return strings.Join(words, " ") +
+		fmt.Sprintf(" attempts=%v in=%v out=%v id=%s", m["attempts"], m["bytes_in"], m["bytes_out"], text("request_id"))
 }
 
 // Behind a trusted proxy the log has the addresses of both the client and the proxy.
@@ -195,7 +198,8 @@ func TestFailedGRPCCallsCountAs5xx(t *testing.T) {
 	for i, want := range []string{"0", "5", "13"} {
 		id := uint32(2*i + 1)
 		r.call(id)
-		r.want(fmt.Sprintf("HEADERS %d :status=200 content-type=application/grpc", id), fmt.Sprintf("HEADERS %d grpc-status=%s end", id, want))
+		r.want(fmt.Sprintf("HEADERS %d :status=200 content-type=application/grpc", id),
+			fmt.Sprintf("HEADERS %d grpc-status=%s end", id, want))
 		if line := <-log.lines; line["grpc_status"] != want {
 			t.Errorf("got %v, want %s", line["grpc_status"], want)
 		}

@@ -172,7 +172,8 @@ func startMarkLab(t *testing.T) *markLab {
 		stock: true, access: access,
 		log:  slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{Level: slog.LevelDebug})),
 		span: func(text []byte) { l.note("trace", string(text)) },
-	}, fmt.Sprintf(markConfig, all, "headers: { response: { set: { x-all: "+all+" } } }", startBackend(t, l.serve), startH2Origin(t, 10, l.serve).addr))
+	}, fmt.Sprintf(markConfig, all, "headers: { response: { set: { x-all: "+all+
+		" } } }", startBackend(t, l.serve), startH2Origin(t, 10, l.serve).addr))
 	l.secureAddr, l.addr = l.addr, l.listenAs("plain")
 	return l
 }

@@ -77,7 +77,8 @@ func TestAnExchangeOutlivesAPhaseOffTheLoop(t *testing.T) {
 				}
 				return nil, nil
 			}}
-			document := strings.Replace(routeWithFilters([]string{"slow", "once"}, o.addr), "app: { ", "app: { connections: { requests: 1, wait: 30s }, ", 1)
+			document := strings.Replace(routeWithFilters([]string{"slow", "once"}, o.addr), "app: { ",
+				"app: { connections: { requests: 1, wait: 30s }, ", 1)
 			l := startLab(t, labOptions{filters: map[string]l7.Filter{"slow": slow, "once": once}}, document)
 			l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 			<-arrived

@@ -43,7 +43,8 @@ func TestRequestsWithTwoAuthorizationFieldsAreRejected(t *testing.T) {
 	t.Parallel()
 	o := startOrigin(t, respondWith(ok))
 	l := startLab(t, labOptions{}, pool(o.addr))
-	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YTpi\r\nauthorization: Basic YzpK\r\n\r\n").response().want(t, "400", "400 Bad Request: bad_request\n")
+	l.dial().send("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YTpi\r\nauthorization: Basic YzpK\r\n\r\n").response().want(t,
+		"400", "400 Bad Request: bad_request\n")
 	if r, _ := l.do(l.h2c(), "GET", "/", nil, "authorization", "Basic YTpi", "Authorization", "Basic YzpK"); r.StatusCode != 400 {
 		t.Errorf("HTTP/2: got %d, want 400", r.StatusCode)
 	}

@@ -54,9 +54,11 @@ func TestOnlySafeRequestsAreRetried(t *testing.T) {
 		{"DELETE", "", "DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", "200", "", 3},
 		{"POST", "", "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab", "502", "502 Bad Gateway: upstream_reset\n", 2},
 		{"PUT with a buffered body", "", "PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 61440\r\n\r\n" + small, "200", small, 3},
-		{"PUT with a body that is too large to buffer", "", "PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 66560\r\n\r\n" + big, "502", "502 Bad Gateway: upstream_reset\n", 2},
+		{"PUT with a body that is too large to buffer", "", "PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 66560\r\n\r\n" +
+			big, "502", "502 Bad Gateway: upstream_reset\n", 2},
 		{"a single attempt", "retry: { attempts: 1 }", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "502", "502 Bad Gateway: upstream_reset\n", 2},
-		{"retry.on without reset", "retry: { on: [connect] }", "GET / HTTP/1.1\r\nHost: a\r\n\r\n", "502", "502 Bad Gateway: upstream_reset\n", 2},
+		{"retry.on without reset", "retry: { on: [connect] }", "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+			"502", "502 Bad Gateway: upstream_reset\n", 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var requests atomic.Int64

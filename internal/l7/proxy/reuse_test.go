@@ -71,7 +71,8 @@ func TestIdleConnectionsAreSharedByEqualPools(t *testing.T) {
 func TestASplitFollowsItsWeights(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()
-	a, b, c := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")), startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nb")),
+	a, b, c := startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")), startOrigin(t,
+		respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nb")),
 		startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc"))
 	l := startLab(t, labOptions{}, fmt.Sprintf(`
 listeners: { web: { bind: ":80" } }

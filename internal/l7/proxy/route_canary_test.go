@@ -32,7 +32,8 @@ pools:
 		}
 	}
 	l.await(func() bool { return l.proxy.Stats().Requests == 0 })
-	if o := l.proxy.Stats().Canaries[id]; o.Canary.Requests() != 3 || o.Canary.Errors != 1 || o.Stable.Requests() != 6 || o.Stable.Errors != 0 {
+	if o := l.proxy.Stats().Canaries[id]; o.Canary.Requests() != 3 || o.Canary.Errors != 1 || o.Stable.Requests() != 6 ||
+		o.Stable.Errors != 0 {
 		t.Errorf("outcomes: %v", o)
 	}
 }

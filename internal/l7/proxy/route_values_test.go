@@ -8,7 +8,8 @@ import (
 
 func TestRepeatedValuesAreRejectedOnlyIfFiltersDiffer(t *testing.T) {
 	t.Parallel()
-	l := startLab(t, labOptions{}, strings.Replace(routed("", startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")).addr), "routes:\n", `routes:
+	l := startLab(t, labOptions{},
+		strings.Replace(routed("", startOrigin(t, respondWith("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")).addr), "routes:\n", `routes:
   - { match: { path: /guarded, header: { x-debug: "1" } }, respond: { status: 403 } }
   - { match: { path: /guarded, query: { action: delete } }, respond: { status: 403 } }
 `, 1))

@@ -18,7 +18,8 @@ func TestTheClientIsTheOneThatTrustedProxiesName(t *testing.T) {
 		return &l7.Response{Status: 204}, nil
 	}}
 	for _, trusted := range []string{"127.0.0.0/8, 10.0.0.0/8", "192.0.2.0/24"} {
-		c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, "trusted: ["+trusted+"]\n"+routeWithFilters([]string{"f"}, "127.0.0.1:1")).dial()
+		c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, "trusted: ["+trusted+"]\n"+
+			routeWithFilters([]string{"f"}, "127.0.0.1:1")).dial()
 		for _, tt := range []struct{ name, fields, want string }{
 			{"no X-Forwarded-For", "", "127.0.0.1"},
 			{"a proxy names the client", "X-Forwarded-For: 203.0.113.9\r\n", "203.0.113.9"},
@@ -56,7 +57,8 @@ func TestAFilterCanSelectThePool(t *testing.T) {
 		}
 		return nil, nil
 	}}
-	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, a.addr)+fmt.Sprintf("  other: { backends: [%q] }\n", b.addr)).dial()
+	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, a.addr)+
+		fmt.Sprintf("  other: { backends: [%q] }\n", b.addr)).dial()
 	c.send("GET / HTTP/1.1\r\nHost: a\r\nX-Pool: other\r\n\r\n").response().want(t, "200", "ok")
 	c.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").response().want(t, "200", "ok") // the filter selects no pool: that of the route
 	if a.conns.Load() != 1 || b.conns.Load() != 1 {
@@ -122,7 +124,8 @@ func TestABlockingFilterCanRunInline(t *testing.T) {
 			tr.add("%s:%v", s.Request.Target, s.Context().Done() != nil) // only phases off the loop have a context
 			return nil, nil
 		}}
-	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}}, routeWithFilters([]string{"f"}, startOrigin(t, respondWith(ok)).addr)).dial()
+	c := startLab(t, labOptions{filters: map[string]l7.Filter{"f": f}},
+		routeWithFilters([]string{"f"}, startOrigin(t, respondWith(ok)).addr)).dial()
 	for _, path := range []string{"/quick", "/slow", "/panic"} {
 		c.get(path).want(t, "200", "ok")
 	}

@@ -104,7 +104,8 @@ func TestABackendThatRespondsToUpgradesWithAPageDoesNotAttractThem(t *testing.T)
 
 func TestStreamsAndUploadsDoNotRepelRequests(t *testing.T) {
 	t.Parallel()
-	for _, long := range []string{"GET /events HTTP/1.1\r\nHost: a\r\n\r\n", "POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n1"} {
+	for _, long := range []string{"GET /events HTTP/1.1\r\nHost: a\r\n\r\n",
+		"POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n1"} {
 		serve := func(c *peer) {
 			head := c.request()
 			for ; strings.HasPrefix(head, "GET / "); head = c.request() {
@@ -344,7 +345,8 @@ func TestBackupsAreTheLastCandidates(t *testing.T) {
 	t.Parallel()
 	backup := startOrigin(t, respondWith(ok)).addr
 	for _, document := range []func(...string) string{pool, tcpTo} {
-		l := startLab(t, labOptions{}, strings.Replace(document(closedPort(t), closedPort(t), backup), `"`+backup+`"`, `{ backup: true, address: "`+backup+`" }`, 1))
+		l := startLab(t, labOptions{},
+			strings.Replace(document(closedPort(t), closedPort(t), backup), `"`+backup+`"`, `{ backup: true, address: "`+backup+`" }`, 1))
 		for range 10 {
 			l.dial().send(emptyPOST).response().want(t, "200", "ok")
 		}
@@ -359,7 +361,9 @@ func TestOnlyIdempotentRequestsLeaveABackendThatGoesDown(t *testing.T) {
 		good := startOrigin(t, respondWith(ok))
 		l := startLab(t, labOptions{}, poolWith("check: { tcp: true, down: "+down+" }", silent, good))
 		only := func(up, down *origin) {
-			l.proxy.SetState(state.State{Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: up.addr}: lb.Up, {Pool: "app", Address: down.addr}: lb.Down}})
+			l.proxy.SetState(state.State{
+				Health: map[lb.BackendID]lb.Health{{Pool: "app", Address: up.addr}: lb.Up, {Pool: "app", Address: down.addr}: lb.Down},
+			})
 		}
 		only(silent, good)
 		getting, posting := l.dial().send(keptRequest), l.dial().send(emptyPOST)

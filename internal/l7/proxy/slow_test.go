@@ -32,7 +32,9 @@ func writeSlowly(c *peer, part string, times int) {
 }
 
 func TestSlowRequestBodiesGetA408(t *testing.T) {
-	for name, head := range map[string]string{"with a length": "Content-Length: 100000\r\n\r\n", "in chunks": "Transfer-Encoding: chunked\r\n\r\n"} {
+	for name, head := range map[string]string{
+		"with a length": "Content-Length: 100000\r\n\r\n", "in chunks": "Transfer-Encoding: chunked\r\n\r\n",
+	} {
 		t.Run(name, func(t *testing.T) {
 			o := startOrigin(t, func(c *peer) { c.request(); c.readAll() })
 			l := startLab(t, labOptions{}, bounded("body_rate: 1MiB", "timeout: { idle: 200ms }", o.addr))

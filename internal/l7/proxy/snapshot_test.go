@@ -14,7 +14,8 @@ import (
 
 func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	t.Parallel()
-	cfg, err := config.Parse([]byte(`pools: { a: { backends: ["10.0.0.1:80", "10.0.0.2:80"] }, b: { discover: { file: /b } } }`), config.Options{})
+	cfg, err := config.Parse([]byte(`pools: { a: { backends: ["10.0.0.1:80", "10.0.0.2:80"] }, b: { discover: { file: /b } } }`),
+		config.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,10 +38,12 @@ func TestDiscoveredBackendsRebuildOnlyTheirPool(t *testing.T) {
 	removed := first.Pools[1].Members[0]
 	removed.Load.Begin()
 	second := discover("10.0.0.3:80")
-	if a := second.PoolViews[0]; second.Pools[0] != first.Pools[0] || len(a.Backends) != 1 || &a.Backends[0] != &first.PoolViews[0].Backends[0] {
+	if a := second.PoolViews[0]; second.Pools[0] != first.Pools[0] || len(a.Backends) != 1 ||
+		&a.Backends[0] != &first.PoolViews[0].Backends[0] {
 		t.Errorf("the unchanged pool was built again: %+v", a)
 	}
-	if got := second.PoolViews[1].Backends[0].Address; got != "10.0.0.3:80" || removed.Endpoint.Retired.Load() || p.engine.Loads[removed.ID()] == nil {
+	if got := second.PoolViews[1].Backends[0].Address; got != "10.0.0.3:80" || removed.Endpoint.Retired.Load() ||
+		p.engine.Loads[removed.ID()] == nil {
 		t.Errorf("got %s, or lost the connections of pool a or the count of a request", got)
 	}
 	removed.EndTransit()
@@ -83,7 +86,8 @@ func TestAnUnchangedRouteGetsTheNewBackendsAndFiles(t *testing.T) {
 			}
 		}
 		builds = 0
-		s, err := p.Prepare(1, found.Merge(cfg, map[string][]config.Backend{"a": {{Address: c.address}}}), map[string][]byte{"f": []byte(c.file)})
+		s, err := p.Prepare(1, found.Merge(cfg, map[string][]config.Backend{"a": {{Address: c.address}}}),
+			map[string][]byte{"f": []byte(c.file)})
 		if err != nil {
 			t.Fatal(err)
 		}

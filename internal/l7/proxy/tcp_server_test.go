@@ -17,7 +17,8 @@ import (
 )
 
 func tcpTo(backends ...string) string {
-	return "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\npools:\n  app: { backends: [\"" + strings.Join(backends, `", "`) + "\"] }\n"
+	return "listeners: { web: { bind: \"127.0.0.1:1\", protocol: tcp, pool: app } }\npools:\n  app: { backends: [\"" +
+		strings.Join(backends, `", "`) + "\"] }\n"
 }
 
 func TestTCPForwardsBytesAndFINsInBothDirections(t *testing.T) {

@@ -45,7 +45,10 @@ func TestOneRuleAdmitsAClientCertificate(t *testing.T) {
 	type files = map[string][]byte
 	for _, change := range []admissionChange{
 		{name: "CA added", files: files{"ca.pem": slices.Concat(stranger.PEM(), ca.PEM())}, web: trustsClient, admits: true},
-		{name: "CA renewed", files: files{"ca.pem": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: renewed})}, web: trustsClient, admits: true},
+		{
+			name: "CA renewed", files: files{"ca.pem": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: renewed})},
+			web: trustsClient, admits: true,
+		},
 		{name: "CA replaced", files: files{"ca.pem": stranger.PEM(), "ca.crl": stranger.Revoke()}, web: trustsClient},
 		{name: "revoked", files: files{"ca.crl": ca.Revoke(me)}, web: trustsClient},
 		{name: "required and present", web: "client_ca: ca.pem", admits: true},
@@ -75,7 +78,8 @@ func TestOneRuleAdmitsAClientCertificate(t *testing.T) {
 						return
 					}
 					if err := l.connect(func() {})(); (err == nil) != change.admits {
-						t.Errorf("the next connection, which may resume the session, has the error %v; want admitted: %v", err, change.admits)
+						t.Errorf("the next connection, which may resume the session, has the error %v; want admitted: %v",
+							err, change.admits)
 					}
 				})
 			}
@@ -114,7 +118,8 @@ func (l *admissionLab) document(web, other string) string {
 	text, port := "listeners:\n", 1
 	for _, listener := range [][2]string{{"other", other}, {"web", web}} {
 		if listener[1] != "" {
-			text += fmt.Sprintf("  %s: { bind: \"127.0.0.1:%d\", %s certificates: [{ cert: a.pem, key: a.key }], %s } }\n", listener[0], port, keys, listener[1])
+			text += fmt.Sprintf("  %s: { bind: \"127.0.0.1:%d\", %s certificates: [{ cert: a.pem, key: a.key }], %s } }\n",
+				listener[0], port, keys, listener[1])
 			port++
 		}
 	}

@@ -66,7 +66,8 @@ func TestABackendConnectionServesOnlyTheHostOfItsServerName(t *testing.T) {
 			if got := o.opened.Load(); got != 2 {
 				t.Errorf("2 hosts have opened %d connections", got)
 			}
-			p.getSite("shop.sites.example", "Authorization: NTLM TlRMTVNTUAAB\r\n").want(t, "200", "shop.sites.example") // binds the connection
+			// binds the connection
+			p.getSite("shop.sites.example", "Authorization: NTLM TlRMTVNTUAAB\r\n").want(t, "200", "shop.sites.example")
 			p.getSite("blog.sites.example", "").want(t, "200", "blog.sites.example")
 			before := o.requests.Load()
 			if got := p.getSite("other.example", ""); !strings.Contains(got.status, "502") || o.requests.Load() != before {

@@ -37,7 +37,10 @@ func TestTLSToBackends(t *testing.T) {
 	a, clients, strangers := newAuthority("ca"), newAuthority("clients"), newAuthority("strangers")
 	var mu sync.Mutex
 	var names []string
-	cfg := &tls.Config{Certificates: []tls.Certificate{a.pair("o", "origin.example", "127.0.0.1")}, ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: clients.Pool(), NextProtos: []string{"http/1.1"}}
+	cfg := &tls.Config{
+		Certificates: []tls.Certificate{a.pair("o", "origin.example", "127.0.0.1")},
+		ClientAuth:   tls.VerifyClientCertIfGiven, ClientCAs: clients.Pool(), NextProtos: []string{"http/1.1"},
+	}
 	o := startOriginTLS(t, cfg, func(p *peer, c *tls.Conn) {
 		s := c.ConnectionState()
 		name := s.ServerName
@@ -79,7 +82,8 @@ func TestTLSToBackends(t *testing.T) {
 func TestTLSBackendsMustNegotiateTheProtocol(t *testing.T) {
 	t.Parallel()
 	a := newAuthority("ca")
-	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "127.0.0.1")}}, func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })
+	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "127.0.0.1")}},
+		func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })
 	l := startLab(t, labOptions{files: map[string][]byte{"ca.pem": a.PEM()}}, poolTLS(" ca: ca.pem ", "http2", o.addr))
 	if got := l.dial().get("/"); !strings.Contains(got.status, "502") {
 		t.Errorf("got %q", got.status)
@@ -143,7 +147,8 @@ func TestTLSTruncatedResponsesNeverLookComplete(t *testing.T) {
 func TestTLSBackendConnectionsAreReused(t *testing.T) {
 	t.Parallel()
 	a := newAuthority("ca")
-	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "127.0.0.1")}}, func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })
+	o := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("o", "127.0.0.1")}},
+		func(p *peer, _ *tls.Conn) { respondWith(ok)(p) })
 	l := startLabTLS(t, a, labOptions{threads: 2, files: map[string][]byte{"ca.pem": a.PEM()}},
 		strings.Replace(listenerTLS("", o.addr), "app: {", "app: { tls: { ca: ca.pem },", 1))
 	config := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"}
@@ -175,7 +180,8 @@ func TestTheCertificateOfANamedBackendMustHaveThatName(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := l.proxy.Prepare(2, new(discovered.Cache).Merge(c, map[string][]config.Backend{"app": {{Address: o.addr, Name: name}}}), l.files)
+		s, err := l.proxy.Prepare(2,
+			new(discovered.Cache).Merge(c, map[string][]config.Backend{"app": {{Address: o.addr, Name: name}}}), l.files)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -96,7 +96,9 @@ func TestStrictSNIRejectsUnknownNames(t *testing.T) {
 	l := startLabTLS(t, a, labOptions{}, listenerTLS(", strict_sni: true", startOrigin(t, respondWith(ok)).addr))
 	for name, want := range map[string]string{"A.example": "200 OK", "b.example": "unrecognized name", "": "unrecognized name"} {
 		for _, version := range versions {
-			if got, _ := l.tryTLS(&tls.Config{InsecureSkipVerify: true, ServerName: name, MaxVersion: version}); !strings.Contains(got, want) {
+			if got, _ := l.tryTLS(&tls.Config{
+				InsecureSkipVerify: true, ServerName: name, MaxVersion: version,
+			}); !strings.Contains(got, want) {
 				t.Errorf("%q: got %s, want %s", name, got, want)
 			}
 		}

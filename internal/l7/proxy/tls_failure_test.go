@@ -32,7 +32,8 @@ func TestAClientOfOpenSSLThatDistrustsTheCAIsReportedAsSuch(t *testing.T) {
 	for _, settings := range []string{"", "workers: { record_layer: false }\n"} {
 		l := startLabTLS(t, newAuthority("ca"), labOptions{}, settings+listenerTLS("", closedPort(t)))
 		for version := range versions {
-			exec.Command("curl", "--noproxy", "*", "--max-time", "20", "--tls-max", version, "--connect-to", "::"+l.addr, "https://a.example/").Run()
+			exec.Command("curl", "--noproxy", "*", "--max-time", "20", "--tls-max", version, "--connect-to", "::"+
+				l.addr, "https://a.example/").Run()
 		}
 		l.await(func() bool { return listedFailures(l) == len(versions) })
 		for _, r := range l.proxy.FailedRequests() {
@@ -58,7 +59,9 @@ func TestEachCauseOfAFailedHandshakeHasItsReason(t *testing.T) {
 			t.Fatalf("%s: the handshake succeeds", reason)
 		}
 		l.await(func() bool {
-			return slices.ContainsFunc(l.proxy.FailedRequests(), func(r stats.FailedRequest) bool { return r.Handshake == reason && r.Host == c.ServerName })
+			return slices.ContainsFunc(l.proxy.FailedRequests(), func(r stats.FailedRequest) bool {
+				return r.Handshake == reason && r.Host == c.ServerName
+			})
 		})
 		if got := handshakeFailures(l); got[reason] != 1 {
 			t.Errorf("%s: the metric has %v", reason, got)
@@ -90,7 +93,9 @@ func TestAFloodOfFailedHandshakesHidesNoOtherFailure(t *testing.T) {
 	garble := func(c net.Conn) { fmt.Fprint(c, "GET / HTTP/1.1\r\n\r\n") }
 	lines := func() []string {
 		text, _ := os.ReadFile(log.Name())
-		return slices.DeleteFunc(strings.Split(string(text), "\n"), func(line string) bool { return !strings.Contains(line, "TLS handshake failed") })
+		return slices.DeleteFunc(strings.Split(string(text), "\n"), func(line string) bool {
+			return !strings.Contains(line, "TLS handshake failed")
+		})
 	}
 
 	fail(2, distrust)
@@ -110,7 +115,8 @@ func TestAFloodOfFailedHandshakesHidesNoOtherFailure(t *testing.T) {
 		t.Errorf("besides the flood, the list has %v", others)
 	}
 	got := lines()
-	if len(got) != 4 || !strings.Contains(got[3], "client=127.0.0.4:") || !strings.Contains(got[3], "server_name=a.example reason=distrusted") ||
+	if len(got) != 4 || !strings.Contains(got[3], "client=127.0.0.4:") ||
+		!strings.Contains(got[3], "server_name=a.example reason=distrusted") ||
 		!strings.HasSuffix(got[3], fmt.Sprint("omitted=", failures-4)) {
 		t.Errorf("the log has\n%s", strings.Join(got, "\n"))
 	}

@@ -130,7 +130,8 @@ func TestListenersWithoutCertificatesDecryptNothing(t *testing.T) {
 	}
 	defer raw.Close()
 	raw.SetDeadline(time.Now().Add(patience))
-	if err := tls.Client(raw, &tls.Config{ServerName: "other.example"}).Handshake(); err == nil || !strings.Contains(err.Error(), "unrecognized name") {
+	if err := tls.Client(raw, &tls.Config{ServerName: "other.example"}).Handshake(); err == nil ||
+		!strings.Contains(err.Error(), "unrecognized name") {
 		t.Errorf("without a pool: got %v", err)
 	}
 	l.dial().send("GET / HTTP/1.1\r\n\r\n").wantClosed(t)
@@ -156,7 +157,8 @@ func TestUpgradesMoveConnectionsWithPassthrough(t *testing.T) {
 			c.send(line + "\n")
 		}
 	}
-	vpn := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("vpn", "vpn.example")}}, func(c *peer, _ *tls.Conn) { echo(c) })
+	vpn := startOriginTLS(t, &tls.Config{Certificates: []tls.Certificate{a.pair("vpn", "vpn.example")}},
+		func(c *peer, _ *tls.Conn) { echo(c) })
 	plain := startOrigin(t, echo)
 	document := streamTLS("", "passthrough: { vpn.example: vpn }, pool: app", namedPool("app", plain.addr), namedPool("vpn", vpn.addr))
 	from, to := startLabTLS(t, a, labOptions{}, document), startLabTLS(t, a, labOptions{}, document)

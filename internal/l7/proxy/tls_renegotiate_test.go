@@ -30,7 +30,8 @@ func TestBackendsMayRenegotiateForACertificate(t *testing.T) {
 		}
 	}
 	address := porttest.Address(t)
-	server := exec.Command(program, "s_server", "-accept", address, "-tls1_2", "-cert", "s.pem", "-key", "s.key", "-CAfile", "ca.pem", "-naccept", "1")
+	server := exec.Command(program, "s_server", "-accept", address,
+		"-tls1_2", "-cert", "s.pem", "-key", "s.key", "-CAfile", "ca.pem", "-naccept", "1")
 	server.Dir = dir
 	in, err := server.StdinPipe()
 	if err != nil {

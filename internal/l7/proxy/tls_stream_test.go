@@ -18,7 +18,8 @@ import (
 // streamTLS returns the configuration of a listener that terminates TLS for any protocol. more is
 // added to its tls mapping, and keys to the listener.
 func streamTLS(more, keys string, pools ...string) string {
-	return `listeners: { web: { bind: "127.0.0.1:1", protocol: tls, tls: { certificates: [{ cert: a.pem, key: a.key }]` + more + ` }, ` + keys + ` } }
+	return `listeners: { web: { bind: "127.0.0.1:1", protocol: tls, tls: { certificates: [{ cert: a.pem, key: a.key }]` +
+		more + ` }, ` + keys + ` } }
 pools:
 ` + strings.Join(pools, "")
 }
@@ -71,7 +72,8 @@ func TestTLSListenersSelectPoolsByServerName(t *testing.T) {
 		return p.line()
 	}
 	for name, want := range map[string]string{
-		"imap.example": "imap", "IMAP.example": "imap", "one.db.example": "db", "a.b.db.example": "db", "db.example": "other", "x.imap.example": "other", "": "other",
+		"imap.example": "imap", "IMAP.example": "imap", "one.db.example": "db", "a.b.db.example": "db",
+		"db.example": "other", "x.imap.example": "other", "": "other",
 	} {
 		if got := answer(name); got != want {
 			t.Errorf("%q: got %s, want %s", name, got, want)

@@ -213,7 +213,8 @@ func TestTLSReadsRecordsInPieces(t *testing.T) {
 	for name, version := range versions {
 		for _, piece := range []int{1, 2, 3, 4, 5, 6, 7, 1000, 1 << 20} {
 			t.Run(fmt.Sprint(name, " ", piece), func(t *testing.T) {
-				c, _ := startEcho(t, l, piece, &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", MinVersion: version, MaxVersion: version})
+				c, _ := startEcho(t, l,
+					piece, &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", MinVersion: version, MaxVersion: version})
 				sizes := []int{1, 100, 1 << 10}
 				if piece >= 1000 {
 					sizes = append(sizes, 16<<10, 1<<20)
@@ -265,10 +266,12 @@ func TestTLSSelectsCertificatesByName(t *testing.T) {
 	for name, names := range map[string][]string{"a": {"a.example"}, "b": {"b.example", "*.b.example"}, "c": {"www.b.example"}} {
 		files[name+".pem"], files[name+".key"] = a.issue(name, names...)
 	}
-	document := strings.Replace(listenerTLS("", "127.0.0.1:9"), "key: a.key }", "key: a.key }, { cert: b.pem, key: b.key }, { cert: c.pem, key: c.key }", 1)
+	document := strings.Replace(listenerTLS("", "127.0.0.1:9"), "key: a.key }",
+		"key: a.key }, { cert: b.pem, key: b.key }, { cert: c.pem, key: c.key }", 1)
 	l := startLabTLS(t, a, labOptions{files: files}, document)
 	for name, want := range map[string]string{
-		"a.example": "a", "A.Example": "a", "b.example": "b", "x.b.example": "b", "www.b.example": "c", "x.y.b.example": "a", "other": "a", "": "a",
+		"a.example": "a", "A.Example": "a", "b.example": "b", "x.b.example": "b", "www.b.example": "c",
+		"x.y.b.example": "a", "other": "a", "": "a",
 	} {
 		_, c := l.dialTLS(&tls.Config{InsecureSkipVerify: true, ServerName: name})
 		if got := c.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
@@ -309,7 +312,8 @@ func TestTLSRequiresClientCertificates(t *testing.T) {
 	look := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) { seen <- s.Request.Certificate; return nil, nil }}
 	o := startOrigin(t, respondWith(ok))
 	document := strings.Replace(listenerTLS(", client_ca: ca.pem", o.addr), "pool: app", "filters: [look], pool: app", 1)
-	l := startLabTLS(t, a, labOptions{files: map[string][]byte{"ca.pem": clients.PEM()}, filters: map[string]l7.Filter{"look": look}}, document)
+	l := startLabTLS(t,
+		a, labOptions{files: map[string][]byte{"ca.pem": clients.PEM()}, filters: map[string]l7.Filter{"look": look}}, document)
 	base := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example"}
 
 	good := base.Clone()
@@ -398,7 +402,10 @@ func TestTLSSessionsSurviveReloadsAndRestarts(t *testing.T) {
 	files := map[string][]byte{"ca.pem": a.PEM()}
 	one := startLabTLS(t, a, labOptions{files: files}, listenerTLS("", o.addr))
 	two := startLabTLS(t, a, labOptions{files: files}, listenerTLS("", o.addr))
-	config := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", ClientSessionCache: tls.NewLRUClientSessionCache(8), Certificates: []tls.Certificate{a.pair("me")}}
+	config := &tls.Config{
+		RootCAs: a.Pool(), ServerName: "a.example", ClientSessionCache: tls.NewLRUClientSessionCache(8),
+		Certificates: []tls.Certificate{a.pair("me")},
+	}
 	resumes := func(l *lab) bool {
 		p, c := l.dialTLS(config)
 		p.get("/").want(t, "200", "ok")
@@ -482,12 +489,15 @@ func TestTLSRejectsConfigurationsWithInvalidFiles(t *testing.T) {
 	}{
 		{"no file", listenerTLS("", "127.0.0.1:9"), "a.pem is empty or missing", nil},
 		{"no key", listenerTLS("", "127.0.0.1:9"), "a.key is empty or missing", map[string][]byte{"a.pem": cert}},
-		{"the key of another certificate", listenerTLS("", "127.0.0.1:9"), "private key does not match", map[string][]byte{"a.pem": cert, "a.key": otherKey}},
+		{"the key of another certificate", listenerTLS("", "127.0.0.1:9"), "private key does not match",
+			map[string][]byte{"a.pem": cert, "a.key": otherKey}},
 		{"no PEM", listenerTLS("", "127.0.0.1:9"), "failed to find any PEM data", map[string][]byte{"a.pem": []byte("x"), "a.key": key}},
-		{"an empty client CA", listenerTLS(", client_ca: ca.pem", "127.0.0.1:9"), "ca.pem holds no certificate", map[string][]byte{"a.pem": cert, "a.key": key}},
+		{"an empty client CA", listenerTLS(", client_ca: ca.pem", "127.0.0.1:9"), "ca.pem holds no certificate",
+			map[string][]byte{"a.pem": cert, "a.key": key}},
 		{"no system CAs", poolTLS(" ", "http1", "127.0.0.1:9"), "CA file of the system holds no certificate", nil},
 		{"a backend's CA", poolTLS(" ca: ca.pem ", "http1", "127.0.0.1:9"), "ca.pem holds no certificate", nil},
-		{"client certificate for backends", poolTLS(" insecure: true, cert: c.pem, key: c.key ", "http1", "127.0.0.1:9"), "c.pem is empty or missing", nil},
+		{"client certificate for backends", poolTLS(" insecure: true, cert: c.pem, key: c.key ", "http1", "127.0.0.1:9"),
+			"c.pem is empty or missing", nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l := startLab(t, labOptions{}, pool("127.0.0.1:9"))

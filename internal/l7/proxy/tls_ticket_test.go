@@ -32,7 +32,10 @@ func TestAClientThatOnlyWritesHasNothingToRead(t *testing.T) {
 		o := startOrigin(t, func(c *peer) { arrived <- c.line(); c.line(); c.send("bye\n") })
 		files := map[string][]byte{"ca.pem": a.PEM()}
 		l := startLabTLS(t, a, labOptions{files: files}, streamTLS(more, "pool: app", namedPool("app", o.addr)))
-		config := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", Certificates: []tls.Certificate{a.pair("c")}, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
+		config := &tls.Config{
+			RootCAs: a.Pool(), ServerName: "a.example", Certificates: []tls.Certificate{a.pair("c")},
+			ClientSessionCache: tls.NewLRUClientSessionCache(1),
+		}
 		for _, resumes := range []bool{false, true} {
 			raw := l.dial()
 			c := tls.Client(recordReader{raw.Conn}, config)
@@ -80,9 +83,13 @@ func TestTicketsOfClientsWithAChainAreSmallAndKeepTheirIdentity(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				me := issuer.Issue(time.Hour, strings.Repeat("x", size)).TLS()
 				me.Certificate = append(me.Certificate, issuer.Certificate.Raw, root.Certificate.Raw)
-				want := "client-cert: " + encoded(me.Certificate[0]) + "\nclient-cert-chain: " + encoded(me.Certificate[1]) + ", " + encoded(me.Certificate[2]) + "\n"
+				want := "client-cert: " + encoded(me.Certificate[0]) + "\nclient-cert-chain: " +
+					encoded(me.Certificate[1]) + ", " + encoded(me.Certificate[2]) + "\n"
 				tickets := &ticketSizes{ClientSessionCache: tls.NewLRUClientSessionCache(1)}
-				config := &tls.Config{RootCAs: a.Pool(), ServerName: "a.example", MaxVersion: version, Certificates: []tls.Certificate{me}, ClientSessionCache: tickets}
+				config := &tls.Config{
+					RootCAs: a.Pool(), ServerName: "a.example", MaxVersion: version, Certificates: []tls.Certificate{me},
+					ClientSessionCache: tickets,
+				}
 				node := func(ca, list []byte) *lab { // shares nothing with the others but the keys
 					l := startLabTLS(t, a, labOptions{files: map[string][]byte{"ca.pem": ca, "ca.crl": list}, stock: true}, document)
 					if err := l.proxy.SetTicketKeys([][32]byte{{1}}); err != nil {
@@ -91,7 +98,8 @@ func TestTicketsOfClientsWithAChainAreSmallAndKeepTheirIdentity(t *testing.T) {
 					return l
 				}
 				for i := range 3 {
-					if got, resumed := node(root.PEM(), root.Revoke()).tryTLS(config); !strings.Contains(got, want) || resumed != (resumes && i > 0) {
+					if got, resumed := node(root.PEM(), root.Revoke()).tryTLS(config); !strings.Contains(got, want) ||
+						resumed != (resumes && i > 0) {
 						t.Errorf("connection %d, resumed %t: got %s\nwant %s", i+1, resumed, got, want)
 					}
 				}
@@ -100,7 +108,9 @@ func TestTicketsOfClientsWithAChainAreSmallAndKeepTheirIdentity(t *testing.T) {
 				}
 				session, _ := tickets.Get("a.example")
 				revoked := root.Revoke(certtest.Pair{Cert: issuer.PEM(), Key: keyPEM(t, issuer)})
-				for why, l := range map[string]*lab{"a revoked issuer": node(root.PEM(), revoked), "a removed CA": node(a.PEM(), a.Revoke())} {
+				for why, l := range map[string]*lab{
+					"a revoked issuer": node(root.PEM(), revoked), "a removed CA": node(a.PEM(), a.Revoke()),
+				} {
 					tickets.Put("a.example", session)
 					if got, _ := l.tryTLS(config); strings.Contains(got, "200 OK") {
 						t.Errorf("%s gets %s", why, got)

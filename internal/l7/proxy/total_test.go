@@ -31,7 +31,8 @@ func TestTheTotalTimeoutEndsARequest(t *testing.T) {
 			}
 		}},
 		"a request's body that goes on and on": {origin: func(c *peer) { c.request(); c.readAll() },
-			say: "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n", more: func(c *peer) { writeSlowly(c, "100\r\n"+strings.Repeat("x", 256)+"\r\n", 1000) },
+			say:  "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n",
+			more: func(c *peer) { writeSlowly(c, "100\r\n"+strings.Repeat("x", 256)+"\r\n", 1000) },
 			want: "408", why: "408 Request Timeout: client_timeout\n"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -83,7 +83,8 @@ func (l tracedLab) trace(children int) (server receivedSpan, attempts []received
 // echoTrace responds with the trace context of each request.
 func echoTrace(c *peer) {
 	for head := c.request(); head != ""; head = c.request() {
-		c.send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\nCache-Control: max-age=600\r\nParent: " + field(head, "traceparent") + "\r\nState: " + field(head, "tracestate") + "\r\n\r\n")
+		c.send("HTTP/1.1 200 OK\r\nContent-Length: 0\r\nCache-Control: max-age=600\r\nParent: " +
+			field(head, "traceparent") + "\r\nState: " + field(head, "tracestate") + "\r\n\r\n")
 	}
 }
 
@@ -91,7 +92,8 @@ func TestTheBackendContinuesTheSpanOfTheAttempt(t *testing.T) {
 	t.Parallel()
 	backend := startOrigin(t, echoTrace).addr
 	l := startTraced(t, labOptions{}, "share: 0%", routed("match: { path: /a/ }", backend))
-	res := l.dial().send("GET /a/b?secret HTTP/1.1\r\nHost: shop:81\r\nUser-Agent: \"x\"\r\nTraceparent: 00-" + someContext + "-01\r\n\r\n").response()
+	res := l.dial().send("GET /a/b?secret HTTP/1.1\r\nHost: shop:81\r\nUser-Agent: \"x\"\r\nTraceparent: 00-" +
+		someContext + "-01\r\n\r\n").response()
 	server, attempts := l.trace(1)
 	if got := field(res.head, "parent"); got != "00-"+someTrace+"-"+attempts[0].SpanID+"-01" {
 		t.Errorf("the backend got %s in %+v", got, attempts[0])
@@ -105,7 +107,8 @@ func TestTheBackendContinuesTheSpanOfTheAttempt(t *testing.T) {
 			t.Errorf("%s is %q, want %q", key, got, want)
 		}
 	}
-	if a := attempts[0]; a.attribute("server.address")+":"+a.attribute("server.port") != backend || a.attribute("http.response.status_code") != "200" {
+	if a := attempts[0]; a.attribute("server.address")+":"+a.attribute("server.port") != backend ||
+		a.attribute("http.response.status_code") != "200" {
 		t.Errorf("got %+v", a)
 	}
 }
@@ -175,7 +178,8 @@ func TestSubrequestsCopiesAndFetchesBelongToTheTraceOfTheirRequest(t *testing.T)
 		}),
 		"cache": stock.Extend(l7.Filter{}, stock.Extras{Cache: &stock.CacheSettings{MaxObject: 1 << 20}}),
 	}
-	l := startTraced(t, labOptions{filters: filters}, "share: 100%", "cache: { memory: 32MiB }\n"+routed("filters: [gateway, cache]", startOrigin(t, echoTrace).addr))
+	l := startTraced(t, labOptions{filters: filters}, "share: 100%",
+		"cache: { memory: 32MiB }\n"+routed("filters: [gateway, cache]", startOrigin(t, echoTrace).addr))
 	for _, c := range []struct {
 		result   string
 		attempts int

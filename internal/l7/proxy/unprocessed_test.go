@@ -88,7 +88,9 @@ func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
 	t.Parallel()
 	for _, protocol := range []config.PoolProtocol{config.HTTP1, config.HTTP2} {
 		serve := func(addr string) (*http.Server, string) {
-			server := &http.Server{Addr: addr, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, addr) })}
+			server := &http.Server{
+				Addr: addr, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, addr) }),
+			}
 			server.Protocols = new(http.Protocols)
 			server.Protocols.SetHTTP1(true)
 			server.Protocols.SetUnencryptedHTTP2(true)
@@ -98,7 +100,8 @@ func TestRestartedBackendsGetRequestsAgain(t *testing.T) {
 		a, first := serve(closedPort(t))
 		defer a.Close()
 		second := closedPort(t)
-		l := startLab(t, labOptions{}, strings.Replace(routed(once, first, second), "backends:", "protocol: "+string(protocol)+", backends:", 1))
+		l := startLab(t, labOptions{},
+			strings.Replace(routed(once, first, second), "backends:", "protocol: "+string(protocol)+", backends:", 1))
 		c := l.dial()
 		l.await(func() bool { return c.get("/").body == first })
 		for range 20 {

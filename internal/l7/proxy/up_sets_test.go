@@ -16,7 +16,8 @@ func TestRequestsFollowTheBackendsThatHavePassedTheirCheck(t *testing.T) {
 	}
 	l := startLab(t, labOptions{}, strings.Replace(pool(addresses["a"], addresses["b"]), "app: {", "app: { check: { tcp: true },", 1))
 	client := l.dial()
-	for _, step := range []struct{ up, drained, want string }{{"a", "", "a"}, {"b", "", "b"}, {"a", "a", "b"}, {"b", "b", "a"}, {"a", "b", "a"}} {
+	for _, step := range []struct{ up, drained, want string }{{"a", "", "a"}, {"b", "", "b"}, {"a", "a", "b"},
+		{"b", "b", "a"}, {"a", "b", "a"}} {
 		l.proxy.SetState(state.State{
 			Up:    map[string]state.AddressSet{"app": state.NewAddressSet(addresses[step.up])},
 			Admin: map[lb.BackendID]state.Admin{{Pool: "app", Address: addresses[step.drained]}: {Drain: true}},

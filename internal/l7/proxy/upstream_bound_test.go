@@ -84,7 +84,8 @@ func TestASignInSurvivesAChallengeBeforeTheEndOfTheUpload(t *testing.T) {
 	t.Parallel()
 	l := startLab(t, labOptions{}, pool(startWindows(t, new(atomic.Int64))))
 	body := strings.Repeat("x", 4<<20)
-	p := l.dial().send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM one\r\nContent-Length: %d\r\n\r\n%s", len(body), body))
+	p := l.dial().send(fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM one\r\nContent-Length: %d\r\n\r\n%s",
+		len(body), body))
 	p.response().want(t, "401", "")
 	p.getAs("NTLM three").want(t, "200", "mail")
 }
@@ -155,7 +156,9 @@ func TestTheSignedInConnectionOfAMirrorCloses(t *testing.T) {
 	t.Parallel()
 	ended := make(chan string, 1)
 	copies := startOrigin(t, func(c *peer) { c.request(); ended <- c.send(ok).readAll() })
-	mirror := l7.Filter{Name: "f", Request: func(s *l7.Session) (*l7.Response, error) { stock.Of(s).Mirror(s.PoolNamed("copy")); return nil, nil }}
+	mirror := l7.Filter{
+		Name: "f", Request: func(s *l7.Session) (*l7.Response, error) { stock.Of(s).Mirror(s.PoolNamed("copy")); return nil, nil },
+	}
 	document := routeWithFilters([]string{"f"}, startWindows(t, new(atomic.Int64))) + namedPool("copy", copies.addr)
 	startLab(t, labOptions{filters: map[string]l7.Filter{"f": mirror}}, document).dial().getAs("negotiate ticket").want(t, "200", "mail")
 	if rest := <-ended; rest != "" {

@@ -76,7 +76,8 @@ func TestOnlyTheFirstUsableBackendHasConnections(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		var open *peer
 		was := ""
-		for _, conditions := range rapid.SliceOfN(rapid.SliceOfN(rapid.SampledFrom([]string{"up", "down", "drained"}), 4, 4), 1, 5).Draw(r, "states") {
+		for _, conditions := range rapid.SliceOfN(rapid.SliceOfN(rapid.SampledFrom([]string{"up", "down", "drained"}), 4, 4),
+			1, 5).Draw(r, "states") {
 			s, want := state.State{Health: map[lb.BackendID]lb.Health{}, Admin: map[lb.BackendID]state.Admin{}}, ""
 			for _, i := range []int{2, 0, 3, 1} { // the last in the order first
 				id := lb.BackendID{Pool: "app", Address: addresses[i]}

@@ -42,7 +42,8 @@ func TestAPoolOpensItsIdleConnectionsAtOnce(t *testing.T) {
 func TestFailedPrewarmingIsRetriedWithinTheLimit(t *testing.T) {
 	testenv.SkipIfShort(t)
 	silent := startOrigin(t, func(c *peer) { io.Copy(io.Discard, c) })
-	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr), "connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
+	document := strings.Replace(poolWithMinIdle(", connect_timeout: 100ms", silent.addr),
+		"connections:", "tls: { insecure: true, server_name: a }, connections:", 1)
 	l := startLab(t, labOptions{}, document)
 	l.await(func() bool { return silent.conns.Load() > 3 }) // handshakes time out and are repeated
 	e := l.proxy.engine.View.Load().ByName["app"].Members[0].Endpoint

@@ -212,7 +212,8 @@ func TestTCPConnectionsWaitForAFullBackend(t *testing.T) {
 
 func TestTheTimeOfTCPConnectionsInAQueueIsLimited(t *testing.T) {
 	o := startOrigin(t, func(c *peer) { c.send("hello\n"); c.readAll() })
-	l := startLab(t, labOptions{}, strings.Replace(tcpTo(o.addr), "backends:", "connections: { per_backend: 1, wait: 100ms }, backends:", 1))
+	l := startLab(t, labOptions{},
+		strings.Replace(tcpTo(o.addr), "backends:", "connections: { per_backend: 1, wait: 100ms }, backends:", 1))
 	l.dial().line()
 	l.dial().wantClosed(t)
 	if got := l.queueOutcomes(); got["timeout"] != 1 {
@@ -415,7 +416,8 @@ func TestQueuedRequestsLeaveABackendThatGoesDown(t *testing.T) {
 	t.Parallel()
 	busy, asked, _ := startGatedOrigin(t)
 	good := startOrigin(t, respondWith(ok))
-	l := startLab(t, labOptions{}, strings.Replace(pool(busy.addr, good.addr), "backends:", "connections: { requests: 1, wait: 5m }, backends:", 1))
+	l := startLab(t, labOptions{},
+		strings.Replace(pool(busy.addr, good.addr), "backends:", "connections: { requests: 1, wait: 5m }, backends:", 1))
 	state := func(down ...string) {
 		s := state.State{Health: map[lb.BackendID]lb.Health{}}
 		for _, addr := range down {

@@ -49,8 +49,11 @@ func TestUnreadDownloadsThroughACacheLoseTheirPermits(t *testing.T) {
 			c.send(piece)
 		}
 	})
-	document := strings.Replace(routeWithFilters([]string{"cache"}, o.addr), "app: { ", "app: { connections: { per_backend: 2, wait: 5s }, ", 1)
-	l := startLab(t, labOptions{filters: map[string]l7.Filter{"cache": stock.Extend(l7.Filter{}, stock.Extras{Cache: &stock.CacheSettings{}})}}, "trusted: [127.0.0.1/32]\n"+document)
+	document := strings.Replace(routeWithFilters([]string{"cache"}, o.addr), "app: { ",
+		"app: { connections: { per_backend: 2, wait: 5s }, ", 1)
+	l := startLab(t, labOptions{
+		filters: map[string]l7.Filter{"cache": stock.Extend(l7.Filter{}, stock.Extras{Cache: &stock.CacheSettings{}})},
+	}, "trusted: [127.0.0.1/32]\n"+document)
 	for _, path := range []string{"/large1", "/large2"} {
 		l.dial().send(requestFor("192.0.2.1", path)).head()
 	}

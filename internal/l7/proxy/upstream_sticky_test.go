@@ -31,7 +31,8 @@ func (b *browser) send(method, path string, fields ...string) string {
 	if cookies != nil {
 		fields = append(fields, "Cookie: "+strings.Join(cookies, "; "))
 	}
-	res := b.lab.dial().send(method + " " + path + " HTTP/1.1\r\n" + strings.Join(append(fields, "Host: a"), "\r\n") + "\r\n\r\n").response()
+	res := b.lab.dial().send(method + " " + path + " HTTP/1.1\r\n" + strings.Join(append(fields, "Host: a"), "\r\n") +
+		"\r\n\r\n").response()
 	for _, text := range setCookies(res) {
 		c, err := http.ParseSetCookie(text)
 		if err != nil {

@@ -52,7 +52,8 @@ func TestFramesAreChargedByTheirMemoryUntilTheyAreRead(t *testing.T) {
 
 func TestLargeWindowsNeedRoomInTheBudget(t *testing.T) {
 	b, one, other := &Budget{limit: 1 << 30}, &charge{network: netip.MustParseAddr("192.0.2.1")}, netip.MustParseAddr("192.0.2.2")
-	for _, step := range [][3]int64{{0, maxStreamWindow, maxStreamWindow}, {1 << 26, streamWindow, maxStreamWindow}, {1 << 29, streamWindow, streamWindow}} {
+	for _, step := range [][3]int64{{0, maxStreamWindow, maxStreamWindow}, {1 << 26, streamWindow, maxStreamWindow},
+		{1 << 29, streamWindow, streamWindow}} {
 		b.book(one, step[0])
 		if b.streamWindow(one.network) != step[1] || b.streamWindow(other) != step[2] {
 			t.Errorf("%v: got %d and %d", step, b.streamWindow(one.network), b.streamWindow(other))

@@ -41,7 +41,8 @@ func TestClientsConnectDuringAFloodOfHandshakes(t *testing.T) {
 	s := serveTest(t, func(r Result) { retried.CompareAndSwap(false, r == ResultRetry) })
 	flood := func(ip byte, proven bool) (begun int) {
 		for range 2 * maxHandshakes {
-			if _, err := s.begin(t.Context(), &quicgo.ClientInfo{RemoteAddr: &net.UDPAddr{IP: net.IPv4(127, 0, 0, ip)}, AddrVerified: proven}); err == nil {
+			if _, err := s.begin(t.Context(),
+				&quicgo.ClientInfo{RemoteAddr: &net.UDPAddr{IP: net.IPv4(127, 0, 0, ip)}, AddrVerified: proven}); err == nil {
 				begun++
 			}
 		}

@@ -173,7 +173,9 @@ func (s *Socket) config() *quicgo.Config {
 		Tracer: func(ctx context.Context, _ bool, _ quicgo.ConnectionID) qlogwriter.Trace {
 			return handshakeOf(ctx).unread
 		},
-		AllowConnectionWindowIncrease: func(c *quicgo.Conn, _ uint64) bool { return o.Budget.mayGrow(&handshakeOf(c.Context()).unread.charge) },
+		AllowConnectionWindowIncrease: func(c *quicgo.Conn, _ uint64) bool {
+			return o.Budget.mayGrow(&handshakeOf(c.Context()).unread.charge)
+		},
 	}
 }
 

@@ -118,7 +118,8 @@ func TestLimitsAreExactForRequestsAtOnce(t *testing.T) {
 			}
 		})
 		if passed.Load() != 10 || acquired.Load() != 10 {
-			t.Fatalf("key %d: %d requests passed the rate and %d the limit of concurrent ones, want 10", key, passed.Load(), acquired.Load())
+			t.Fatalf("key %d: %d requests passed the rate and %d the limit of concurrent ones, want 10",
+				key, passed.Load(), acquired.Load())
 		}
 	}
 }

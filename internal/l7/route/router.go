@@ -28,7 +28,10 @@ func NewRouter(c *config.Config, files map[string][]byte) (*Router, error) {
 	if err != nil {
 		return nil, fmt.Errorf("trusted: %w", err)
 	}
-	x := &Router{Networks: &netlist.Files{Contents: files}, trusted: trusted, cleaner: clientip.Cleaner{Proxies: trusted}, tables: map[*config.Listener]*Table{}}
+	x := &Router{
+		Networks: &netlist.Files{Contents: files}, trusted: trusted, cleaner: clientip.Cleaner{Proxies: trusted},
+		tables: map[*config.Listener]*Table{},
+	}
 	reserved := c.Reserved()
 	x.cleaner.Reserve(reserved.Identity, reserved.FromProxy)
 	for _, l := range c.Listeners {

@@ -224,7 +224,8 @@ func (m *matcher) matches(k *lookup) bool {
 
 // matchesAll reports whether there is no condition.
 func (m *matcher) matchesAll() bool {
-	return m.not == nil && m.serverName == nil && len(m.hosts)+len(m.hostPatterns)+len(m.paths)+len(m.methods)+len(m.clients)+len(m.values) == 0
+	return m.not == nil && m.serverName == nil && len(m.hosts)+len(m.hostPatterns)+len(m.paths)+len(m.methods)+
+		len(m.clients)+len(m.values) == 0
 }
 
 // matchClient reports whether one of the networks contains the client's address.
@@ -238,7 +239,8 @@ func (m *matcher) matchClient(s *l7.Session) bool {
 
 func (m *matcher) matchHost(host string) bool {
 	for _, h := range m.hosts {
-		if h == host || len(host) > len(h) && (h[0] == '.' && strings.HasSuffix(host, h) || h[len(h)-1] == '.' && strings.HasPrefix(host, h)) {
+		if h == host ||
+			len(host) > len(h) && (h[0] == '.' && strings.HasSuffix(host, h) || h[len(h)-1] == '.' && strings.HasPrefix(host, h)) {
 			return true
 		}
 	}

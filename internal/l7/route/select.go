@@ -39,8 +39,10 @@ type HostID hostRoutes
 // Requests with these errors get 400.
 var (
 	errUnclearPath   = errors.New("backends read this path in different ways, which lead to routes with different filters")
-	errUnclearValues = errors.New("backends read repeated fields or parameters in different ways, which lead to routes with different filters")
-	errUnclearDots   = errors.New("some backends resolve the dot segments of this path, and would then serve a path outside the one that a filter sets")
+	errUnclearValues = errors.New("backends read repeated fields or parameters in different ways, " +
+		"which lead to routes with different filters")
+	errUnclearDots = errors.New("some backends resolve the dot segments of this path, " +
+		"and would then serve a path outside the one that a filter sets")
 )
 
 // Select returns a request's route, or nil if none matches.

@@ -82,8 +82,11 @@ func TestNoBackendServesAResourceOfAnotherRoute(t *testing.T) {
 			if resource == "" {
 				continue
 			}
-			k := lookup{session: sessionOf("GET", "a.example", resource), host: "a.example", path: urlpath.DecodeEscapes(resource, urlpath.Visible)}
-			if owner := l.index.firstRule(&k); owner == nil || owner.respondsItself() || has(owner, "basic_auth") && !has(route, "basic_auth") || has(route, "headers") && !has(owner, "headers") {
+			k := lookup{
+				session: sessionOf("GET", "a.example", resource), host: "a.example", path: urlpath.DecodeEscapes(resource, urlpath.Visible),
+			}
+			if owner := l.index.firstRule(&k); owner == nil || owner.respondsItself() ||
+				has(owner, "basic_auth") && !has(route, "basic_auth") || has(route, "headers") && !has(owner, "headers") {
 				t.Fatalf("%s has route %+v, and %s finds %s, which has %+v", target, route.Config.Match, server, resource, owner)
 			}
 		}
@@ -180,7 +183,8 @@ func drawPath(t *rapid.T) string {
 
 // drawSpelling returns another spelling of a path.
 func drawSpelling(t *rapid.T, p string) string {
-	separators := rapid.SampledFrom([]string{"/", "/", "/", "/", "//", "/./", "/x/../", "/a/../", "/b/%2e%2E/", "%2f", "%2Fa%2F..%2F", `\`, "%5C", ";v=1/", "/..;/", ";/", "/;/"})
+	separators := rapid.SampledFrom([]string{"/", "/", "/", "/", "//", "/./", "/x/../", "/a/../",
+		"/b/%2e%2E/", "%2f", "%2Fa%2F..%2F", `\`, "%5C", ";v=1/", "/..;/", ";/", "/;/"})
 	names := rapid.SampledFrom([]string{"", "", "", "%61", "%62", "..", "%2E.", ";a=b", "%3B"})
 	var b strings.Builder
 	if rapid.IntRange(0, 5).Draw(t, "host in front") == 0 {
@@ -209,7 +213,8 @@ func drawListener(t *rapid.T) *testListener {
 	var routes []*Rule
 	for range rapid.IntRange(1, 6).Draw(t, "routes") {
 		c := &config.Route{Pool: "app", Match: matching(config.Conditions{
-			Path:   []string{rapid.SampledFrom([]string{"", "", "/", "/a", "/a/", "/b", "/a/b", "/@c", "/%40c/", "/d%7E", "=/a", "=/b/a", "~/b", "~^/a.*b$"}).Draw(t, "match.path")},
+			Path: []string{rapid.SampledFrom([]string{"", "", "/", "/a", "/a/", "/b", "/a/b",
+				"/@c", "/%40c/", "/d%7E", "=/a", "=/b/a", "~/b", "~^/a.*b$"}).Draw(t, "match.path")},
 			Host:   rapid.SampledFrom([][]string{nil, nil, {"a.example"}, {"*.example"}, {"b.example"}}).Draw(t, "match.host"),
 			Method: rapid.SampledFrom([][]string{nil, nil, nil, {"GET"}, {"POST"}}).Draw(t, "match.method"),
 		})}
@@ -228,7 +233,8 @@ func drawListener(t *rapid.T) *testListener {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.appliedFilters = rapid.SampledFrom([][]appliedFilter{nil, nil, {{"basic_auth", "users", config.AddsNoRights}}, {{"headers", "a password for the backend", 0}}}).Draw(t, "filters")
+		r.appliedFilters = rapid.SampledFrom([][]appliedFilter{nil, nil, {{"basic_auth", "users", config.AddsNoRights}},
+			{{"headers", "a password for the backend", 0}}}).Draw(t, "filters")
 		routes = append(routes, r)
 	}
 	var err error

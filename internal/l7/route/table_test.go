@@ -83,7 +83,9 @@ func drawConditions(t *rapid.T) config.Conditions {
 		values := rapid.SampledFrom([]config.Values{{"1"}, {"2"}, {""}, {"1", "2"}, {"1", "1"}, {"~"}, {}, {"~^[23]"}, {"1", "~^$"}})
 		return rapid.MapOfN(rapid.SampledFrom(someNames), values, 0, 1).Draw(t, label)
 	}
-	m := config.Conditions{Host: some([]string{"a", "*.a", "b.a", "*.b.a", "c.b.a", "[::1]", "b.*", "c.b.*", "c.*", `~^[cx]\.b`, "~a$"}, "hosts")}
+	m := config.Conditions{
+		Host: some([]string{"a", "*.a", "b.a", "*.b.a", "c.b.a", "[::1]", "b.*", "c.b.*", "c.*", `~^[cx]\.b`, "~a$"}, "hosts"),
+	}
 	for range rapid.IntRange(0, 3).Draw(t, "paths") {
 		switch rapid.IntRange(0, 3).Draw(t, "path kind") {
 		case 1:
@@ -143,7 +145,8 @@ func TestARouteIndexFindsTheFirstMatchingRoute(t *testing.T) {
 				want := searchAll(x.Routes, k, from)
 				if got := x.firstMatch(k, from); got != want {
 					r := k.session.Request
-					t.Fatalf("%s %s at %q with %v, from route %d on: route %d of the index, %d of the list", r.Method, r.Target, k.host, r.Header, from, got, want)
+					t.Fatalf("%s %s at %q with %v, from route %d on: route %d of the index, %d of the list",
+						r.Method, r.Target, k.host, r.Header, from, got, want)
 				}
 				from = want
 			}
@@ -222,13 +225,15 @@ var manyRoutes = []struct {
 		return config.Conditions{Header: map[string]config.Values{"X-Tenant": {fmt.Sprint(i)}}}
 	},
 		func(last int) *lookup {
-			return lookupOf("GET", "a.example", "/", l7.Field{Name: "Accept", Value: "*/*"}, l7.Field{Name: "x-tenant", Value: fmt.Sprint(last)})
+			return lookupOf("GET", "a.example", "/", l7.Field{Name: "Accept", Value: "*/*"},
+				l7.Field{Name: "x-tenant", Value: fmt.Sprint(last)})
 		}},
 	{"header names", func(i int) config.Conditions {
 		return config.Conditions{Header: map[string]config.Values{fmt.Sprint("X-Tenant-", i): {"1"}}}
 	},
 		func(last int) *lookup {
-			return lookupOf("GET", "a.example", "/", l7.Field{Name: "Accept", Value: "*/*"}, l7.Field{Name: fmt.Sprint("x-tenant-", last), Value: "1"})
+			return lookupOf("GET", "a.example", "/", l7.Field{Name: "Accept", Value: "*/*"},
+				l7.Field{Name: fmt.Sprint("x-tenant-", last), Value: "1"})
 		}},
 	{"parameters", func(i int) config.Conditions {
 		return config.Conditions{Query: map[string]config.Values{"tenant": {fmt.Sprint(i)}}}

@@ -43,8 +43,10 @@ func TestRepeatedValuesCannotAvoidARoute(t *testing.T) {
 			plain := sessionOf("GET", "a.example", "/?a="+url.QueryEscape(taken(parameters)))
 			plain.Request.Header = l7.Header{{Name: "X-A", Value: taken(fields)}}
 			k := lookup{session: plain, host: "a.example", path: "/"}
-			if owner := l.index.firstRule(&k); owner == nil || owner.respondsItself() || !slices.Equal(owner.appliedFilters, route.appliedFilters) {
-				t.Fatalf("%s with %v has route %+v; a backend that takes %s value finds what %+v guards", s.Request.Target, s.Request.Header, route.Config.Match, name, owner)
+			if owner := l.index.firstRule(&k); owner == nil || owner.respondsItself() ||
+				!slices.Equal(owner.appliedFilters, route.appliedFilters) {
+				t.Fatalf("%s with %v has route %+v; a backend that takes %s value finds what %+v guards",
+					s.Request.Target, s.Request.Header, route.Config.Match, name, owner)
 			}
 		}
 	})

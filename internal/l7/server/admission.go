@@ -104,7 +104,8 @@ func (t *Thread) countRejected(listener string, reason lb.Reason) {
 // rejection returns a complete 503 response.
 func rejection(reason lb.Reason) []byte {
 	text := "503 " + h1.Reason(503) + ": " + string(reason) + "\n"
-	return []byte("HTTP/1.1 503 " + h1.Reason(503) + "\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: " + strconv.Itoa(len(text)) +
+	return []byte("HTTP/1.1 503 " + h1.Reason(503) + "\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: " +
+		strconv.Itoa(len(text)) +
 		"\r\nRetry-After: 1\r\nConnection: close\r\n\r\n" + text)
 }
 

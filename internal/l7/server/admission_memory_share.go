@@ -18,14 +18,19 @@ func (srv *Server) shareMemory(ctx context.Context) {
 		m.Shares.Store(nil)
 		return
 	}
-	holders := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []memlimit.Holder { return srv.Threads[t.Index].memoryHolders() })
+	holders := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []memlimit.Holder {
+		return srv.Threads[t.Index].memoryHolders()
+	})
 	held := memlimit.HeldByNetwork(holders)
 	large, before := held.Large(), m.Shares.Load()
 	m.Shares.Store(&memlimit.Shares{Large: large, Ceiling: before != nil && before.Ceiling})
 	srv.SetMemoryLevel(memlimit.Exceeded)
 	if used > limit/100*memlimit.ClosePercent {
 		if victims := held.Victims(holders, float64(used-limit)/float64(used)); len(victims) > 0 {
-			engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []struct{} { srv.Threads[t.Index].closeHolders(victims); return nil })
+			engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []struct{} {
+				srv.Threads[t.Index].closeHolders(victims)
+				return nil
+			})
 			m.Free()
 			used = m.Used.Load()
 		}

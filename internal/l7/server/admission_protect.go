@@ -113,7 +113,8 @@ func (p *protection) rejects(source netip.Addr, r sourceRate) lb.Reason {
 		return ""
 	}
 	interval := time.Second / time.Duration(r.perSecond)
-	if r.counts.Table().Take(r.counts.KeyOfAddress(p.settings.ClientNetwork(source).Addr()), time.Now(), interval, time.Second-interval) > 0 {
+	if r.counts.Table().Take(r.counts.KeyOfAddress(p.settings.ClientNetwork(source).Addr()), time.Now(),
+		interval, time.Second-interval) > 0 {
 		return lb.SourceLimited
 	}
 	return ""

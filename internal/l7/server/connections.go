@@ -54,7 +54,8 @@ func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connectio
 		if q.Close {
 			closing = append(closing, c)
 		}
-		if i, _ := slices.BinarySearchFunc(first, s, oldestFirst); i < q.Limit && (len(first) < q.Limit || oldestFirst(s, first[q.Limit-1]) < 0) {
+		if i, _ := slices.BinarySearchFunc(first, s, oldestFirst); i < q.Limit &&
+			(len(first) < q.Limit || oldestFirst(s, first[q.Limit-1]) < 0) {
 			first = slices.Insert(first[:min(len(first), q.Limit-1)], i, s)
 		}
 	})
@@ -76,7 +77,8 @@ func (t *Thread) findConnections(q stats.ConnectionQuery) (found stats.Connectio
 func (t *Thread) match(c ClientConn, by *stats.ConnectionSelector, now int64) (s selected, ok bool) {
 	client := c.clientInfo()
 	s = selected{conn: c, age: time.Duration(max(0, now-client.opened)), requestAge: -1}
-	if client.Listener == engine.PeerListener || s.age < by.Age || by.Client.IsValid() && !by.Client.Contains(client.addr.Unmap().WithZone("")) {
+	if client.Listener == engine.PeerListener || s.age < by.Age ||
+		by.Client.IsValid() && !by.Client.Contains(client.addr.Unmap().WithZone("")) {
 		return s, false
 	}
 	if p, isTCP := c.(*tcpProxy); isTCP {
@@ -88,7 +90,8 @@ func (t *Thread) match(c ClientConn, by *stats.ConnectionSelector, now int64) (s
 		}
 		s.requests++
 		age := t.Loop.Now() - x.StartedAt
-		if age > s.requestAge && age >= by.RequestAge && isBackend(x.Backend, by.Backend) && (by.Route == "" || x.Route != nil && x.Route.Name == by.Route) {
+		if age > s.requestAge && age >= by.RequestAge && isBackend(x.Backend, by.Backend) &&
+			(by.Route == "" || x.Route != nil && x.Route.Name == by.Route) {
 			s.request, s.requestAge = x, age
 		}
 	})

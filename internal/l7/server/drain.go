@@ -20,7 +20,8 @@ const idleGrace = 10 * time.Second
 // because of a drain, or because memory is short.
 func (t *Thread) mustClose(c *Client) bool {
 	v := t.Engine.View.Load()
-	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) || t.Engine.Memory.Level.Load() > memlimit.Normal
+	return c.moved || t.Draining && !t.awaitsHandover(c) || v.Draining || v.ListenerDrains(c.Listener) ||
+		t.Engine.Memory.Level.Load() > memlimit.Normal
 }
 
 // drainListeners compares two sets of draining listeners. It drains the clients of listeners that have just started to

@@ -182,7 +182,10 @@ func (a *listenerH3) accepted(conn *quic.Conn) {
 		return
 	}
 	t.accepts.Add(1)
-	info := ListenerInfo{Server: t.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener, Scheme: "https", local: conn.Local(), bind: a.bind}
+	info := ListenerInfo{
+		Server: t.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener,
+		Scheme: "https", local: conn.Local(), bind: a.bind,
+	}
 	if a.info == nil || *a.info != info {
 		shared := info
 		a.info = &shared

@@ -116,7 +116,8 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 	case t.overStalledLimit(st.conn.stalledStreams):
 		st.exchange = t.NewExchange(st)
 		st.reset(h3.RequestRejected)
-		st.exchange.RejectSilently(&st.request, &l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
+		st.exchange.RejectSilently(&st.request,
+			&l7.Error{Status: 503, Source: l7.FromClient, Reason: lb.StreamBudget, Err: errStalledStreams})
 	case !end && st.mayEndSoon():
 		st.Delayed = true
 		t.Loop.Set(&st.timer, t.H3.Timeouts.LateEnd, st)

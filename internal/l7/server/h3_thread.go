@@ -26,7 +26,9 @@ type threadH3 struct {
 }
 
 func newThreadH3() threadH3 {
-	return threadH3{Timeouts: defaultTimeoutsH3, Listeners: map[int]*listenerH3{}, Signing: fairshare.NewGate(1, math.MaxInt), encoder: h3.NewEncoder()}
+	return threadH3{
+		Timeouts: defaultTimeoutsH3, Listeners: map[int]*listenerH3{}, Signing: fairshare.NewGate(1, math.MaxInt), encoder: h3.NewEncoder(),
+	}
 }
 
 // headDecoder returns the decoder with the current limits.

@@ -60,7 +60,8 @@ func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 func (srv *Server) contain(name string, step func() error) error {
 	err := handover.Contain(step)
 	if p, ok := errors.AsType[*handover.PanicError](err); ok {
-		srv.Log.Error("the handover of a group of connections panicked", "step", name, "panic", fmt.Sprint(p.Value), "stack", string(p.Stack))
+		srv.Log.Error("the handover of a group of connections panicked", "step", name, "panic", fmt.Sprint(p.Value),
+			"stack", string(p.Stack))
 	}
 	return err
 }
@@ -68,7 +69,9 @@ func (srv *Server) contain(name string, step func() error) error {
 // copyExchanges starts building the exported state of a group that has no obstacle, by copying its exchanges. It
 // changes nothing.
 func (t *Thread) copyExchanges(g *group) *handover.Group {
-	bound := &binding{view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes)}
+	bound := &binding{
+		view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes),
+	}
 	out := &handover.Group{Clients: make([]handover.Client, len(g.clients)), Binding: bound}
 	for _, l := range g.links {
 		x, place := l.exchange.Export()
@@ -76,7 +79,8 @@ func (t *Thread) copyExchanges(g *group) *handover.Group {
 		if st, ok := l.exchange.Downstream.(*StreamH2); ok {
 			x.Stream, x.Request.GeneratedKey = st.stream.ID(), st.generatedKey
 		}
-		out.Exchanges, bound.places, bound.backends = append(out.Exchanges, x), append(bound.places, place), append(bound.backends, place.Backend)
+		out.Exchanges, bound.places, bound.backends = append(out.Exchanges, x), append(bound.places,
+			place), append(bound.backends, place.Backend)
 	}
 	return out
 }
@@ -157,15 +161,18 @@ func (s *ServerH1) export(c *handover.Client) {
 func (c *ServerH2) export(to *handover.Client) {
 	now := c.thread.Loop.Now()
 	c.conn.Each(func(s *h2.Stream) { s.Owner.(*StreamH2).stream = nil }) // the streams are left to the garbage collector
-	to.H2 = &handover.ClientH2{Conn: c.conn.Export(now), IdleFor: now - c.idleSince, GoawayFirst: c.goawayFirst, ResponseRead: c.responseRead}
+	to.H2 = &handover.ClientH2{
+		Conn: c.conn.Export(now), IdleFor: now - c.idleSince, GoawayFirst: c.goawayFirst, ResponseRead: c.responseRead,
+	}
 	to.Socket = handover.Detach(c.transport)
 	c.unregister()
 }
 
 func (p *tcpProxy) export(c *handover.Client) {
 	l, b := p.thread.Loop, p.upstream.backend
-	c.Relay = &handover.Relay{Backend: handover.BackendID(b.ID()), IdleTimeout: p.idleTimeout, IdleLeft: max(time.Nanosecond, l.Left(&p.timer)),
-		Age: l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received}
+	c.Relay = &handover.Relay{Backend: handover.BackendID(b.ID()), IdleTimeout: p.idleTimeout,
+		IdleLeft: max(time.Nanosecond, l.Left(&p.timer)),
+		Age:      l.Now() - p.startedAt, BytesIn: p.clientEnd.received, BytesOut: p.backendEnd.received}
 	c.Socket, c.Relay.Socket = handover.Detach(p.clientEnd.transport), handover.Detach(p.backendEnd.transport)
 	p.finished = true
 	l.Stop(&p.timer)

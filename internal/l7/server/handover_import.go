@@ -220,7 +220,9 @@ func (t *Thread) adoptH1(from *handover.Client, c *Client) *ServerH1 {
 
 func (t *Thread) adoptH2(from *handover.Client, cl *Client) *ServerH2 {
 	h, now := from.H2, t.Loop.Now()
-	c := &ServerH2{thread: t, client: cl, idleSince: now - h.IdleFor, partialSince: -1, goawayFirst: h.GoawayFirst, responseRead: h.ResponseRead}
+	c := &ServerH2{
+		thread: t, client: cl, idleSince: now - h.IdleFor, partialSince: -1, goawayFirst: h.GoawayFirst, responseRead: h.ResponseRead,
+	}
 	c.transport = from.Socket.AttachClient(t.Loop, new(loop.Conn), c)
 	c.conn = h2.Import(h.Conn, c, now)
 	c.conn.UseSpares(&c.thread.SparesH2)

@@ -183,7 +183,8 @@ func (srv *Server) isLastCall() bool {
 // is needed because a pass may never catch a busy connection between requests.
 func (t *Thread) offer(h *ServerH1) bool {
 	s := &t.scan
-	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.exchange != nil || h.client.obstacle().IsLasting() || !t.Server.hasRoomInTransit() {
+	if s.give == nil || s.reads == 0 || h.Req != nil && h.Req.exchange != nil || h.client.obstacle().IsLasting() ||
+		!t.Server.hasRoomInTransit() {
 		return false
 	}
 	return s.move(h, false).obstacle == handover.None

@@ -55,7 +55,8 @@ func (c *Client) nearLimit() bool {
 	p := c.Server
 	v := p.View.Load()
 	descriptors, all := p.BackendDescriptor.Load(), v.Config.Limits.Connections
-	if p.Memory.Level.Load() > memlimit.Normal || p.Connections.Load() >= descriptors-descriptors/8 || p.Limits.Count(c.total) >= all-all/8 {
+	if p.Memory.Level.Load() > memlimit.Normal || p.Connections.Load() >= descriptors-descriptors/8 ||
+		p.Limits.Count(c.total) >= all-all/8 {
 		return true
 	}
 	l := v.Listeners[c.Listener]

@@ -115,7 +115,10 @@ func (t *Thread) serve(fd int, c *Client, l *engine.Listener) {
 
 // infoFor returns the ListenerInfo for a client that was accepted on fd.
 func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *ListenerInfo {
-	info := ListenerInfo{Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total, ofListener: uses.listener, Scheme: "http", local: a.bind, bind: a.bind}
+	info := ListenerInfo{
+		Server: a.thread.Server, Listener: a.listener, OpenCount: a.openCount, total: uses.total,
+		ofListener: uses.listener, Scheme: "http", local: a.bind, bind: a.bind,
+	}
 	if l.Config.Protocol == config.ListenHTTPS {
 		info.Scheme = "https"
 	}

@@ -51,9 +51,10 @@ type listenerChanges struct {
 
 // compareListeners returns nil if no connection is affected. before may be nil.
 func compareListeners(before, now *engine.Snapshot) *listenerChanges {
-	if before == nil || before == now || slices.EqualFunc(before.Config.Listeners, now.Config.Listeners, func(old, next *config.Listener) bool {
-		return isUnchanged(now.Listeners[next.Name], before.Listeners[old.Name])
-	}) {
+	if before == nil || before == now ||
+		slices.EqualFunc(before.Config.Listeners, now.Config.Listeners, func(old, next *config.Listener) bool {
+			return isUnchanged(now.Listeners[next.Name], before.Listeners[old.Name])
+		}) {
 		return nil
 	}
 	return &listenerChanges{before, now, ownersIn(before), ownersIn(now)}
@@ -199,7 +200,8 @@ func checkAddress(v *engine.View, c *handover.Client) error {
 		return l.Bind == c.Local || l.Bind.Addr().IsUnspecified() && l.Bind.Port() == c.Local.Port()
 	}
 	own := v.Listeners[c.Listener].Config
-	if c.Drains || own.ProxyProtocol != nil || binds(own) || !slices.ContainsFunc(v.Config.Listeners, binds) { // a PROXY header replaces Local
+	// a PROXY header replaces Local
+	if c.Drains || own.ProxyProtocol != nil || binds(own) || !slices.ContainsFunc(v.Config.Listeners, binds) {
 		return nil
 	}
 	return fmt.Errorf("listener %s no longer has the address %s", c.Listener, c.Local)

@@ -9,7 +9,9 @@ import (
 
 func TestOnlyDownloadsLoseTheirUrgency(t *testing.T) {
 	attachment := l7.Field{Name: "Content-Disposition", Value: "Attachment; filename=a"}
-	page, archive := l7.Field{Name: "Content-Type", Value: "text/html; charset=utf-8"}, l7.Field{Name: "content-type", Value: "application/zip"}
+	page, archive := l7.Field{
+		Name: "Content-Type", Value: "text/html; charset=utf-8",
+	}, l7.Field{Name: "content-type", Value: "application/zip"}
 	for name, c := range map[string]struct {
 		request string
 		length  int64

@@ -120,5 +120,7 @@ func (c *Client) proxyTLS() *proxyproto.TLS {
 	if s == nil {
 		return nil
 	}
-	return &proxyproto.TLS{ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.Peer != nil}
+	return &proxyproto.TLS{
+		ALPN: s.ALPN, ServerName: s.ServerName, Version: s.Version, CommonName: s.CommonName, HasCertificate: s.Peer != nil,
+	}
 }

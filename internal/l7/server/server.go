@@ -211,7 +211,9 @@ func (srv *Server) onClients(clients []netip.AddrPort, f func(ClientConn)) {
 func (srv *Server) OpenSamples() []stats.Sample {
 	var out []stats.Sample
 	srv.open.Range(func(name, n any) bool {
-		out = append(out, stats.Sample{Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load())})
+		out = append(out, stats.Sample{
+			Name: "lbd_connections", Labels: []string{"listener", name.(string)}, Gauge: true, Value: float64(n.(*atomic.Int64).Load()),
+		})
 		return true
 	})
 	slices.SortFunc(out, func(a, b stats.Sample) int { return strings.Compare(a.Labels[1], b.Labels[1]) })

@@ -64,7 +64,9 @@ func (srv *Server) ListenForNodes(bind netip.AddrPort) {
 // listenShared opens n listening sockets on an address that other processes may also listen on.
 func listenShared(bind netip.AddrPort, n int) (fds []int, err error) {
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) (err error) {
-		if failed := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) }); failed != nil {
+		if failed := c.Control(func(fd uintptr) {
+			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
+		}); failed != nil {
 			return failed
 		}
 		return err

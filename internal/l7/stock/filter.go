@@ -147,7 +147,9 @@ func Check(filters map[string]Builder) map[string]func(config.Node) error {
 			f := Unpack(built)
 			n.Declare(f.Role())
 			identity := slices.DeleteFunc(slices.Clone(f.Identity), httpfield.BelongsToClient)
-			n.Reserve(config.ReservedFields{Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies, Sets: f.Sets})
+			n.Reserve(config.ReservedFields{
+				Identity: identity, FromProxy: f.ProxyFields, Discards: f.Discards, Copies: f.Copies, Sets: f.Sets,
+			})
 			return err
 		}
 	}

@@ -107,7 +107,8 @@ func (s *Session) HasDefaultBody() bool {
 // a replacement response without the fields that described the old body, and the caller then sets its Body.
 func (s *Session) DiscardBody() *l7.Response {
 	h := httpfield.WithoutDigests(s.Response.Header.Clone())
-	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range", "content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
+	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range",
+		"content-disposition", "etag", "last-modified", "accept-ranges", "trailer"} {
 		h = httpfield.Without(h, name)
 	}
 	s.Response = &l7.Response{Status: s.Response.Status, Header: h}

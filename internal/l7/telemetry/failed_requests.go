@@ -75,7 +75,8 @@ func (f *FailedRequests) Add(route *config.Route, r *stats.FailedRequest, err er
 func (groups *failureGroups) groupOf(route *config.Route, r *stats.FailedRequest) *failureGroup {
 	for i := range *groups {
 		g := &(*groups)[i]
-		if e := g.newest(); g.route == route && e.Cause == r.Cause && e.Handshake == r.Handshake && e.Retried == r.Retried && e.Listener == r.Listener {
+		if e := g.newest(); g.route == route && e.Cause == r.Cause && e.Handshake == r.Handshake &&
+			e.Retried == r.Retried && e.Listener == r.Listener {
 			return g
 		}
 	}
@@ -118,7 +119,8 @@ func (groups failureGroups) leastNeeded() *failureGroup {
 func (g *failureGroup) indexOf(r *stats.FailedRequest) int {
 	for i := range g.examples {
 		e := &g.examples[i]
-		if e.Client.Addr() == r.Client.Addr() && e.Path == r.Path && e.Host == r.Host && e.Method == r.Method && bytes.Equal(e.Head, r.Head) {
+		if e.Client.Addr() == r.Client.Addr() && e.Path == r.Path && e.Host == r.Host && e.Method == r.Method &&
+			bytes.Equal(e.Head, r.Head) {
 			return i
 		}
 	}

@@ -14,7 +14,8 @@ import (
 )
 
 func failedRequest(second, client, status int, path string) *stats.FailedRequest {
-	return &stats.FailedRequest{Time: time.Unix(int64(second), 0), Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(client)}), 1),
+	return &stats.FailedRequest{Time: time.Unix(int64(second), 0),
+		Client: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(client)}), 1),
 		Method: "GET", Path: path, Cause: stats.Cause{Status: status, Rejected: status < 500}}
 }
 

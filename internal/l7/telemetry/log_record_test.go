@@ -26,7 +26,8 @@ import (
 
 func TestAccessLogLine(t *testing.T) {
 	refused := &Record{Start: time.Unix(0, 0), Client: netip.MustParseAddrPort("[2001:db8::1]:1"), Listener: "web",
-		Version: l7.HTTP11, Status: 400, Reason: lb.BadRequest, Source: l7.FromClient, Generated: true, Err: errors.New("no \"Host\" field")}
+		Version: l7.HTTP11, Status: 400, Reason: lb.BadRequest, Source: l7.FromClient, Generated: true,
+		Err: errors.New("no \"Host\" field")}
 	for _, c := range []struct {
 		name string
 		in   *Record
@@ -64,7 +65,8 @@ func TestCombinedLinesEqualThoseOfNginx(t *testing.T) {
 		in   *Record
 		want string
 	}{
-		{o, `192.0.2.1 - - [01/Mar/2026:12:00:00 +0000] "GET /a?b=c HTTP/1.1" 200 1024 "https://shop.example/" "curl/8 \x22x\x22\x0A"` + "\n"},
+		{o, `192.0.2.1 - - [01/Mar/2026:12:00:00 +0000] "GET /a?b=c HTTP/1.1" 200 1024 "https://shop.example/" "curl/8 \x22x\x22\x0A"` +
+			"\n"},
 		{&Record{Start: time.Unix(0, 0), Status: 400}, `- - - [01/Jan/1970:00:00:00 +0000] "-" 400 0 "-" "-"` + "\n"},
 	} {
 		var b buffer

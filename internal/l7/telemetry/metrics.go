@@ -320,7 +320,8 @@ func compareSeries(a, b seriesKey) int {
 }
 
 func compareEvents(a, b eventKey) int {
-	return strings.Compare(strings.Join([]string{a.name, a.value, a.value2}, "\x00"), strings.Join([]string{b.name, b.value, b.value2}, "\x00"))
+	return strings.Compare(strings.Join([]string{a.name, a.value, a.value2}, "\x00"),
+		strings.Join([]string{b.name, b.value, b.value2}, "\x00"))
 }
 
 // Counter returns a sample without labels.

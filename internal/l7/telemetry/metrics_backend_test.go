@@ -31,7 +31,8 @@ func TestBatchesLoseNoCountOfABackend(t *testing.T) {
 	}
 	for n := range backends {
 		b, want := &backends[n], uint64(threads*each)
-		if times := b.FirstByteTimes.Timing(); b.Requests.Load() != want || times.Counts[bucketOf(time.Second)] != want || times.Sum != float64(want) {
+		if times := b.FirstByteTimes.Timing(); b.Requests.Load() != want || times.Counts[bucketOf(time.Second)] != want ||
+			times.Sum != float64(want) {
 			t.Fatalf("backend %d has %d requests and the times %v", n, b.Requests.Load(), times)
 		}
 	}

@@ -128,6 +128,7 @@ func countedOutcome() *Record {
 		Client:   netip.MustParseAddrPort("192.0.2.1:5000"),
 		Listener: "web", Method: "GET", Host: "shop.example", Target: "/a?b=c", Version: l7.HTTP11,
 		Status: 200, Route: "route:12", Pool: "shop", Backend: "10.0.0.1:80", Attempts: 1,
-		BytesIn: 3, BytesOut: 1024, Total: 1234567 * time.Nanosecond, Latency: 1234567 * time.Nanosecond, FirstByte: time.Millisecond, RequestID: "r-1",
+		BytesIn: 3, BytesOut: 1024, Total: 1234567 * time.Nanosecond, Latency: 1234567 * time.Nanosecond,
+		FirstByte: time.Millisecond, RequestID: "r-1",
 	}
 }

@@ -148,7 +148,9 @@ func readRecord(r []byte) (stats.RecordedRequest, bool) {
 		parts[i] = string(bytes.ToValidUTF8(r[recordText+from:recordText+to], []byte("?")))
 		from = to
 	}
-	out := stats.RecordedRequest{Time: time.Unix(0, int64(le.Uint64(r[8:]))).UTC(), Method: parts[0], Listener: parts[1], Route: parts[2], Path: parts[3]}
+	out := stats.RecordedRequest{
+		Time: time.Unix(0, int64(le.Uint64(r[8:]))).UTC(), Method: parts[0], Listener: parts[1], Route: parts[2], Path: parts[3],
+	}
 	if took := le.Uint64(r[16:]); took == ^uint64(0) {
 		out.UnderWay = true
 	} else {

@@ -54,7 +54,8 @@ func (c *Conn) Detach() (fd int, unsent []byte, s *State) {
 	s = &State{
 		Records: c.layer.Detach(), Input: append([]byte(nil), c.input[c.inputAt:]...), Ticket: c.ticket,
 		CloseReceived: c.closeReceived, CloseSent: c.closeSent,
-		ALPN: []byte(d.alpn), ServerName: []byte(d.serverName), Curve: uint16(d.curve), Resumed: d.resumed, Retried: d.retried, peer: d.peer,
+		ALPN: []byte(d.alpn), ServerName: []byte(d.serverName), Curve: uint16(d.curve), Resumed: d.resumed,
+		Retried: d.retried, peer: d.peer,
 	}
 	if d.peer != nil {
 		s.Certificates = encodeChain(d.peer.sent)

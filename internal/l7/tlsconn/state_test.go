@@ -107,7 +107,8 @@ var authority = certtest.New("ca")
 func configs(version uint16) (client, server *tls.Config) {
 	client = &tls.Config{ServerName: "a.example", RootCAs: authority.Pool(), MaxVersion: version, NextProtos: []string{"p"},
 		Certificates: []tls.Certificate{authority.Issue(time.Hour, "alice").TLS()}, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
-	return client, &tls.Config{Certificates: []tls.Certificate{authority.Issue(time.Hour, "a", "a.example").TLS()}, NextProtos: []string{"p"},
+	return client, &tls.Config{Certificates: []tls.Certificate{authority.Issue(time.Hour, "a", "a.example").TLS()},
+		NextProtos: []string{"p"},
 		ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: authority.Pool()}
 }
 
@@ -227,7 +228,8 @@ func TestRecordLayerResumesAndKeepsNothingOfCryptoTLS(t *testing.T) {
 				})
 				s, want := e.c.State(), map[bool]string{false: "alice", true: "a"}[dials]
 				_, err := s.ExportKeyingMaterial("label", nil, 8)
-				if s.DidResume != (i > 0) || s.Version != version || err == nil || e.c.Protocol() != "p" || e.c.Security().CommonName != want {
+				if s.DidResume != (i > 0) || s.Version != version || err == nil || e.c.Protocol() != "p" ||
+					e.c.Security().CommonName != want {
 					t.Errorf("version %#x, dials %v, connection %d: got %+v, %v", version, dials, i, s, err)
 				}
 				e.close()

@@ -81,7 +81,8 @@ func TestCaptureTakesResumedSessionsAndClientCertificates(t *testing.T) {
 			for i := range 3 { // the third has the ticket of a resumed session
 				client, server := connect(t, clientConfig, serverConfig, nil)
 				if resumed := server.tls.ConnectionState().DidResume; resumed != (i > 0) || client.layer == nil || server.layer == nil {
-					t.Fatalf("suite %#x, connection %d: resumed %v, fallbacks %q and %q", s.id, i, resumed, client.fallback, server.fallback)
+					t.Fatalf("suite %#x, connection %d: resumed %v, fallbacks %q and %q",
+						s.id, i, resumed, client.fallback, server.fallback)
 				}
 				compareOutput(t, client, []byte("ping"))
 				compareOutput(t, server, []byte("pong"))

@@ -46,7 +46,8 @@ func Start(t *testing.T) *Browser {
 	}
 	t.Cleanup(func() { _, _ = c.Process.Kill(), c.Wait() })
 	b := &Browser{t: t, session: fmt.Sprintf("http://127.0.0.1:%d/session", port)}
-	args := []string{"--headless=new", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
+	args := []string{"--headless=new", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
+		"--disable-background-networking",
 		"--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--hide-scrollbars", "--user-data-dir=" + t.TempDir()}
 	wanted := map[string]any{"browserName": "chrome", "goog:chromeOptions": map[string]any{"binary": chromium, "args": args}}
 	var made struct{ SessionID string }

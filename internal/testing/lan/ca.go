@@ -57,13 +57,15 @@ func StartCA(ctx context.Context, on *l4test.Namespace, dir, vip string, life ti
 	}
 	servers := x509.NewCertPool()
 	servers.AppendCertsFromPEM(pair.Cert)
-	c.client = &http.Client{Timeout: caTimeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: servers},
-		DialContext: func(_ context.Context, _, address string) (to net.Conn, err error) {
-			err = on.Do(func() (err error) { to, err = net.DialTimeout("tcp", address, caTimeout); return err })
-			return to, err
-		}}}
+	c.client = &http.Client{Timeout: caTimeout,
+		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: servers},
+			DialContext: func(_ context.Context, _, address string) (to net.Conn, err error) {
+				err = on.Do(func() (err error) { to, err = net.DialTimeout("tcp", address, caTimeout); return err })
+				return to, err
+			}}}
 	err = errors.Join(
-		c.run(on, "pebble-challtestsrv", "-defaultIPv4", vip, "-defaultIPv6", "", "-dnsserver", CAAddress+":53", "-management", CAAddress+":8055", "-doh", "", "-http01", "", "-https01", "", "-tlsalpn01", ""),
+		c.run(on, "pebble-challtestsrv", "-defaultIPv4", vip, "-defaultIPv6", "", "-dnsserver", CAAddress+
+			":53", "-management", CAAddress+":8055", "-doh", "", "-http01", "", "-https01", "", "-tlsalpn01", ""),
 		c.run(on, "pebble", "-config", file, "-dnsserver", CAAddress+":53"))
 	if err != nil {
 		return c, err
@@ -108,7 +110,8 @@ func (c *CA) Write(p []byte) (int, error) {
 	return c.log.Write(p)
 }
 
-// Orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first (findings/pebble-replaces-serial.sh).
+// Orders returns the number of orders that the CA has accepted. It rejects one renewal in 256 at first
+// (findings/pebble-replaces-serial.sh).
 func (c *CA) Orders() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

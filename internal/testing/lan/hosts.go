@@ -69,7 +69,8 @@ func bond(e l4test.End, name, ports string, mtu int) error {
 	}
 	var errs []error
 	for i := range 2 {
-		errs = append(errs, Command(e.In, "ip", "link set %s%d down", ports, i), Command(e.In, "ip", "link set %s%d master %s", ports, i, name))
+		errs = append(errs, Command(e.In, "ip", "link set %s%d down", ports, i),
+			Command(e.In, "ip", "link set %s%d master %s", ports, i, name))
 	}
 	return errors.Join(append(errs,
 		Command(e.In, "ip", "link set %s up", name),

@@ -15,7 +15,10 @@ func TestUntilEndsWithTheConditionOrTheLimit(t *testing.T) {
 		{name: "met at once", met: true},
 		{name: "met later", from: 250 * time.Millisecond, took: 300 * time.Millisecond, met: true},
 		{name: "never met", from: time.Hour, took: time.Second},
-		{name: "met during a call that outlasts the limit", from: time.Second, call: 2 * time.Second, took: 4100 * time.Millisecond, met: true},
+		{
+			name: "met during a call that outlasts the limit", from: time.Second, call: 2 * time.Second,
+			took: 4100 * time.Millisecond, met: true,
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()

@@ -99,7 +99,8 @@ func (s *Site) StartDatabase(tenants map[string]string) (*Database, error) {
 	if err != nil {
 		return nil, err
 	}
-	server, err := rig.StartDaemon(Unprivileged(exec.Command(found[0]+"/postgres", "-F", "-D", "data", "-h", "", "-k", home), home), home+".log")
+	server, err := rig.StartDaemon(Unprivileged(exec.Command(found[0]+"/postgres", "-F", "-D", "data", "-h", "", "-k", home), home),
+		home+".log")
 	if err != nil {
 		return nil, err
 	}
@@ -144,7 +145,8 @@ func (s *Site) NewHome() (string, error) {
 func Unprivileged(c *exec.Cmd, home string) *exec.Cmd {
 	if os.Getuid() == 0 {
 		env := c.Env
-		c = exec.Command("setpriv", append([]string{fmt.Sprint("--reuid=", nobody), fmt.Sprint("--regid=", nobody), "--clear-groups"}, c.Args...)...)
+		c = exec.Command("setpriv",
+			append([]string{fmt.Sprint("--reuid=", nobody), fmt.Sprint("--regid=", nobody), "--clear-groups"}, c.Args...)...)
 		c.Env = env
 	}
 	c.Dir = home

@@ -42,7 +42,8 @@ func configureHTTP3(name string, workers int) (p Proxy, arguments string, err er
 			p.Config = "quic_bpf on;" + p.Config
 		}
 	case "haproxy":
-		p, arguments = HAProxy("maxconn 15000\n  no strict-limits", "timeout client 10m\n  timeout http-keep-alive 10m", haproxyHTTP3), "-W -q -f"
+		p, arguments = HAProxy("maxconn 15000\n  no strict-limits", "timeout client 10m\n  timeout http-keep-alive 10m",
+			haproxyHTTP3), "-W -q -f"
 	case "caddy":
 		p, arguments = Proxy{Name: name, Drain: syscall.SIGTERM, Config: caddyHTTP3}, "run --adapter caddyfile --config"
 	default:

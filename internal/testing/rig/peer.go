@@ -81,7 +81,8 @@ func (p *Proxy) Start(origin string, pairs ...string) (*Running, error) {
 		r.H2 = r.Addr
 	}
 	r.File = filepath.Join(dir, cmp.Or(p.File, "config"))
-	text := strings.NewReplacer(append(pairs, "{port}", port(r.Addr), "{h2}", port(r.H2), "{origin}", origin, "{dir}", dir)...).Replace(p.Config)
+	text := strings.NewReplacer(append(pairs, "{port}", port(r.Addr), "{h2}", port(r.H2), "{origin}", origin,
+		"{dir}", dir)...).Replace(p.Config)
 	err = errors.Join(os.WriteFile(r.File, []byte(text), 0o644), certtest.SelfSigned(24*time.Hour, "lab.example").Write(dir, "cert"))
 	if err != nil {
 		return nil, err

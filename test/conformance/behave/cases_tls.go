@@ -28,7 +28,10 @@ func clientTLSCases() []behaviour {
 		{name: "TLS 1.1", do: secureGet(func(c *tls.Config) { c.MinVersion, c.MaxVersion = tls.VersionTLS10, tls.VersionTLS11 }, nil),
 			want: alert("protocol version not supported", "alert *", "close")},
 		{name: "SNI: exact, wildcard, other, none", do: names, want: []string{"a.example b.example b.example a.example a.example"}},
-		{name: "ALPN: h2 first, HTTP/1.1 first, none, another", do: alpn, want: []string{"h2, http/1.1, none, alert no application protocol", "h2, *"}},
+		{
+			name: "ALPN: h2 first, HTTP/1.1 first, none, another", do: alpn,
+			want: []string{"h2, http/1.1, none, alert no application protocol", "h2, *"},
+		},
 		{name: "a handshake byte by byte", do: dripped, want: []string{"200"}},
 		{name: "clear text to the port of TLS", do: clearText, want: []string{"400 close", "- close"}},
 		{name: "garbage to the port of TLS", do: garbage, want: []string{"close"}},
@@ -40,8 +43,15 @@ func clientTLSCases() []behaviour {
 
 		{name: "client certificate", do: clientCertificate(func(p *pki) *tls.Certificate { return &p.good }), want: []string{"200"}},
 		{name: "no client certificate", do: clientCertificate(nil), want: alert("certificate required", "alert *", "400")},
-		{name: "client certificate of a stranger", do: clientCertificate(func(p *pki) *tls.Certificate { return &p.other }), want: alert("unknown certificate authority", "alert *", "400")},
-		{name: "client certificate that has ended", do: clientCertificate(func(p *pki) *tls.Certificate { return &p.expired }), want: alert("expired certificate", "alert *", "400")},
+		{
+			name: "client certificate of a stranger", do: clientCertificate(func(p *pki) *tls.Certificate { return &p.other }),
+			want: alert("unknown certificate authority", "alert *", "400"),
+		},
+		{
+			name: "client certificate that has ended",
+			do:   clientCertificate(func(p *pki) *tls.Certificate { return &p.expired }),
+			want: alert("expired certificate", "alert *", "400"),
+		},
 	}
 }
 
@@ -60,19 +70,30 @@ func backendTLSCases() []behaviour {
 		{name: "a backend over TLS", do: shown(servers, time.Hour, "origin.example"), want: []string{"200 "}},
 		{name: "a backend's certificate for another name", do: shown(servers, time.Hour, "other.example"), want: []string{"502 ", "503 "}},
 		{name: "a backend's certificate that has ended", do: shown(servers, -time.Hour, "origin.example"), want: []string{"502 ", "503 "}},
-		{name: "a backend's certificate of another authority", do: shown(clients, time.Hour, "origin.example"), want: []string{"502 ", "503 "}},
-		{name: "a backend that speaks no TLS", do: toOrigin(raw502("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"), status), want: []string{"502 ", "503 "}},
+		{
+			name: "a backend's certificate of another authority", do: shown(clients, time.Hour, "origin.example"),
+			want: []string{"502 ", "503 "},
+		},
+		{
+			name: "a backend that speaks no TLS",
+			do:   toOrigin(raw502("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"), status), want: []string{"502 ", "503 "},
+		},
 		{name: "a backend that closes within the handshake", do: toOrigin(raw502(""), status), want: []string{"502 ", "503 "}},
 		{name: "a backend that is silent within the handshake", slow: true, do: toOrigin(func(*originTLS) func(net.Conn) {
 			return func(c net.Conn) { io.Copy(io.Discard, c) }
 		}, status), want: []string{"504 ", "503 ", "502 "}},
 		{name: "a backend that wants our certificate", do: toOrigin(func(o *originTLS) func(net.Conn) {
-			return o.proper(answer, func(c *tls.Config) { c.ClientAuth, c.ClientCAs = tls.RequireAndVerifyClientCert, o.pki.clients.Pool() })
+			return o.proper(answer, func(c *tls.Config) {
+				c.ClientAuth, c.ClientCAs = tls.RequireAndVerifyClientCert, o.pki.clients.Pool()
+			})
 		}, get), want: []string{"200 lb"}},
 		{name: "TLS 1.2 to a backend", do: toOrigin(func(o *originTLS) func(net.Conn) {
 			return o.proper(answer, func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 })
 		}, get), want: []string{"200 nobody"}},
-		{name: "a backend that speaks no TLS, another host", only: true, do: speaking(answer, several("GET /tlstwo/ HTTP/1.1\r\nHost: a\r\n\r\n")), want: []string{"200 200 200 200"}},
+		{
+			name: "a backend that speaks no TLS, another host", only: true,
+			do: speaking(answer, several("GET /tlstwo/ HTTP/1.1\r\nHost: a\r\n\r\n")), want: []string{"200 200 200 200"},
+		},
 		{name: "a body until close_notify", do: speaking(untilClose(true), get), want: []string{"200 hello"}},
 		{name: "a body until a mere FIN", do: speaking(untilClose(false), status), want: []string{"200 cut "}},
 		{name: "a kept connection that the backend closes", do: speaking(once, again), want: []string{"200 200, 2 connections"}},
@@ -103,16 +124,20 @@ func proxyCases() []behaviour {
 	return []behaviour{
 		{name: "PROXY v1", do: client(line), want: []string{"200 192.0.2.1"}},
 		{name: "PROXY v2", do: client(v2(0x21, 0x11, "\xc0\x00\x02\x01\xc6\x33\x64\x02\x30\x39\x01\xbb")), want: []string{"200 192.0.2.1"}},
-		{name: "PROXY v2 with TLVs", do: client(v2(0x21, 0x11, "\xc0\x00\x02\x01\xc6\x33\x64\x02\x30\x39\x01\xbb\x04\x00\x01x")), want: []string{"200 192.0.2.1"}},
+		{
+			name: "PROXY v2 with TLVs",
+			do:   client(v2(0x21, 0x11, "\xc0\x00\x02\x01\xc6\x33\x64\x02\x30\x39\x01\xbb\x04\x00\x01x")), want: []string{"200 192.0.2.1"},
+		},
 		{name: "PROXY v2 LOCAL", do: client(v2(0x20, 0, "")), want: []string{"200 127.0.0.1"}},
 		{name: "PROXY v1 UNKNOWN", do: client("PROXY UNKNOWN\r\n"), want: []string{"200 127.0.0.1"}},
-		{name: "paths are made plain if that is wanted", only: true, do: behindProxy(line+"GET /a/../x/%2e/%79//z%2F?q=%79 HTTP/1.1\r\nHost: a\r\n\r\n", func(w *world, c *conn) string {
-			m := c.response("GET")
-			if got := w.requests(); len(got) == 1 {
-				return m.said() + " " + got[0].line
-			}
-			return m.said()
-		}), want: []string{"200 GET /x/y/z%2F?q=%79 HTTP/1.1"}},
+		{name: "paths are made plain if that is wanted", only: true,
+			do: behindProxy(line+"GET /a/../x/%2e/%79//z%2F?q=%79 HTTP/1.1\r\nHost: a\r\n\r\n", func(w *world, c *conn) string {
+				m := c.response("GET")
+				if got := w.requests(); len(got) == 1 {
+					return m.said() + " " + got[0].line
+				}
+				return m.said()
+			}), want: []string{"200 GET /x/y/z%2F?q=%79 HTTP/1.1"}},
 		{name: "a PROXY header is missing", do: closes(get + "\r\n"), want: refused},
 		{name: "a PROXY header that is not valid", do: closes("PROXY TCP4 192.0.2.1 198.51.100.2 12345\r\n" + get + "\r\n"), want: refused},
 		{name: "a PROXY header from who must not send one", do: raw(line + get + "\r\n"), want: []string{"400 close, up 0"}},

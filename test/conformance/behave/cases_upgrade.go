@@ -16,20 +16,31 @@ const (
 // upgradeCases is section B: upgrades, expectations and early responses.
 func upgradeCases() []behaviour {
 	return []behaviour{
-		{name: "a tunnel carries bytes both ways and closes by halves", origin: websocket, do: tunnel, want: []string{"101 hello, ping: pong; bye: end"}},
+		{
+			name: "a tunnel carries bytes both ways and closes by halves", origin: websocket, do: tunnel,
+			want: []string{"101 hello, ping: pong; bye: end"},
+		},
 		{name: "the origin closes a tunnel", origin: dying(upgraded + "hi"),
 			do: tunnelClosed, want: []string{"101 hi, close"}},
 		{name: "a refused upgrade leaves HTTP", do: refusedUpgrade, want: []string{"200 200 open"}},
-		{name: "a 101 without an Upgrade request", origin: dying("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"),
-			do: down(get+"\r\n", func(message) string { return "" }), want: []string{"502 "}},
+		{name: "a 101 without an Upgrade request",
+			origin: dying("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"),
+			do:     down(get+"\r\n", func(message) string { return "" }), want: []string{"502 "}},
 		{name: "h2c is not passed on", do: up(get+"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n\r\n",
 			func(r request) string { return r.fields.get("upgrade") + r.fields.get("http2-settings") }), want: []string{"200 "}},
 		{name: "Expect: 100 then 200", origin: expecting, do: expect, want: []string{"100 200 hello"}},
-		{name: "Expect refused, next request instead of a body", origin: expectRefused, do: expectSmuggle, want: []string{"417 close, up 1, origin's connection closed"}},
+		{
+			name: "Expect refused, next request instead of a body", origin: expectRefused, do: expectSmuggle,
+			want: []string{"417 close, up 1, origin's connection closed"},
+		},
 		{name: "an early 413 ends both connections", origin: early, do: early413, want: []string{"413 close, origin's connection closed"}},
-		{name: "103 then 200", origin: saying("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"),
-			do: twoHeads, want: []string{"200 ", "103 </a>, 200 ok"}}, // some HTTP/1 clients take a 103 for the response
-		{name: "103 then the origin dies", origin: dying("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"), do: twoHeads, want: []string{"502 ", "103 </a>, 502 *"}},
+		{name: "103 then 200",
+			origin: saying("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"),
+			do:     twoHeads, want: []string{"200 ", "103 </a>, 200 ok"}}, // some HTTP/1 clients take a 103 for the response
+		{
+			name: "103 then the origin dies", origin: dying("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"),
+			do: twoHeads, want: []string{"502 ", "103 </a>, 502 *"},
+		},
 		{name: "1xx is not for HTTP/1.0", origin: saying("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"),
 			do: down("GET /x HTTP/1.0\r\nHost: a\r\n\r\n", func(m message) string { return m.body }), want: []string{"200 ok"}},
 	}

@@ -15,47 +15,125 @@ func upstreamCases() []behaviour {
 	body := func(m message) string { return m.framing + " " + m.body }
 	okThen := func(response string) func(*conn) { return saying(response) }
 	return []behaviour{
-		{name: "a fresh connection dies, GET", origin: dying(""), do: attempts(get + "\r\n"), want: []string{"502, 1 attempts", "502, 2 attempts"}},
+		{
+			name: "a fresh connection dies, GET", origin: dying(""), do: attempts(get + "\r\n"),
+			want: []string{"502, 1 attempts", "502, 2 attempts"},
+		},
 		{name: "a reused connection dies, GET", origin: diesWhenReused, do: reusedDies("GET", ""), want: []string{"200 fresh"}},
 		{name: "a reused connection dies, POST", origin: diesWhenReused, do: reusedDies("POST", "body"), want: []string{"502"}},
-		{name: "a reused connection dies, small PUT", origin: diesWhenReused, do: reusedDies("PUT", strings.Repeat("p", 60<<10)), want: []string{"200 fresh", "502"}},
-		{name: "a reused connection dies, large PUT", origin: diesWhenReused, do: reusedDies("PUT", strings.Repeat("p", 200<<10)), want: []string{"502"}},
+		{
+			name: "a reused connection dies, small PUT", origin: diesWhenReused,
+			do: reusedDies("PUT", strings.Repeat("p", 60<<10)), want: []string{"200 fresh", "502"},
+		},
+		{
+			name: "a reused connection dies, large PUT", origin: diesWhenReused,
+			do: reusedDies("PUT", strings.Repeat("p", 200<<10)), want: []string{"502"},
+		},
 		{name: "garbage for a status line", origin: dying("garbage\r\n\r\n"), do: down(get+"\r\n", status), want: []string{"502 "}},
-		{name: "the origin closes, the client's connection stays", origin: dying("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok"),
-			do: raw(get + "\r\n"), want: []string{"200 open, up 1"}},
-		{name: "a body until close", origin: dying("HTTP/1.1 200 OK\r\n\r\nhello"), do: down(get+"\r\n", body), want: []string{"200 chunked hello", "200 close hello"}},
-		{name: "a body until close for HTTP/1.0", origin: dying("HTTP/1.1 200 OK\r\n\r\nhello"), do: down("GET /x HTTP/1.0\r\nHost: a\r\n\r\n", body), want: []string{"200 close hello"}},
-		{name: "a chunked body for HTTP/1.0", origin: saying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n"),
-			do: down("GET /x HTTP/1.0\r\nHost: a\r\n\r\n", body), want: []string{"200 close hello"}},
-		{name: "204 with a body", origin: okThen("HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\nEVILS"), do: noDesync("GET", true), want: []string{"204 open, no length, origin's connection dropped"}},
-		{name: "304 with CL", origin: okThen("HTTP/1.1 304 Not Modified\r\nContent-Length: 50\r\nETag: x\r\n\r\n"), do: raw(get + "\r\n"), want: []string{"304 open, up 1"}},
-		{name: "HEAD with CL", origin: okThen("HTTP/1.1 200 OK\r\nContent-Length: 1234\r\n\r\n"), do: headCL, want: []string{"200 open, CL 1234"}},
-		{name: "HEAD answered with a body", origin: okThen("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nEVILS"), do: noDesync("HEAD", false), want: []string{"200 open, length, origin's connection dropped"}},
-		{name: "response trailers", origin: saying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-T\r\n\r\n2\r\nok\r\n0\r\nX-T: 1\r\n\r\n"),
-			do: down(get+"\r\n", func(m message) string { return "trailer " + m.trailer.get("x-t") }), want: []string{"200 trailer 1"}},
-		{name: "a truncated body with CL", origin: dying("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello"), do: down(get+"\r\n", status), want: []string{"200 cut "}},
-		{name: "a truncated chunked body", origin: dying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"), do: down(get+"\r\n", status), want: []string{"200 cut "}},
-		{name: "a truncated chunked body for HTTP/1.0", origin: dying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"),
-			do: looksWhole, want: []string{"cut"}},
-		{name: "a head of 100 KB", origin: dying("HTTP/1.1 200 OK\r\nX: " + strings.Repeat("a", 100<<10) + "\r\nContent-Length: 0\r\n\r\n"), do: down(get+"\r\n", status), want: []string{"502 "}},
-		{name: "CL twice, differing", origin: dying("HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nabc"), do: down(get+"\r\n", status), want: []string{"502 "}},
-		{name: "TE + CL", origin: saying("HTTP/1.1 200 OK\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"), do: teWins,
+		{name: "the origin closes, the client's connection stays",
+			origin: dying("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok"),
+			do:     raw(get + "\r\n"), want: []string{"200 open, up 1"}},
+		{
+			name: "a body until close", origin: dying("HTTP/1.1 200 OK\r\n\r\nhello"), do: down(get+"\r\n", body),
+			want: []string{"200 chunked hello", "200 close hello"},
+		},
+		{
+			name: "a body until close for HTTP/1.0", origin: dying("HTTP/1.1 200 OK\r\n\r\nhello"),
+			do: down("GET /x HTTP/1.0\r\nHost: a\r\n\r\n", body), want: []string{"200 close hello"},
+		},
+		{name: "a chunked body for HTTP/1.0",
+			origin: saying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n"),
+			do:     down("GET /x HTTP/1.0\r\nHost: a\r\n\r\n", body), want: []string{"200 close hello"}},
+		{
+			name: "204 with a body", origin: okThen("HTTP/1.1 204 No Content\r\nContent-Length: 5\r\n\r\nEVILS"),
+			do: noDesync("GET", true), want: []string{"204 open, no length, origin's connection dropped"},
+		},
+		{
+			name: "304 with CL", origin: okThen("HTTP/1.1 304 Not Modified\r\nContent-Length: 50\r\nETag: x\r\n\r\n"),
+			do: raw(get + "\r\n"), want: []string{"304 open, up 1"},
+		},
+		{
+			name: "HEAD with CL", origin: okThen("HTTP/1.1 200 OK\r\nContent-Length: 1234\r\n\r\n"),
+			do: headCL, want: []string{"200 open, CL 1234"},
+		},
+		{
+			name: "HEAD answered with a body", origin: okThen("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nEVILS"),
+			do: noDesync("HEAD", false), want: []string{"200 open, length, origin's connection dropped"},
+		},
+		{name: "response trailers",
+			origin: saying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-T\r\n\r\n2\r\nok\r\n0\r\nX-T: 1\r\n\r\n"),
+			do:     down(get+"\r\n", func(m message) string { return "trailer " + m.trailer.get("x-t") }), want: []string{"200 trailer 1"}},
+		{
+			name: "a truncated body with CL", origin: dying("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhello"),
+			do: down(get+"\r\n", status), want: []string{"200 cut "},
+		},
+		{
+			name: "a truncated chunked body", origin: dying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"),
+			do: down(get+"\r\n", status), want: []string{"200 cut "},
+		},
+		{name: "a truncated chunked body for HTTP/1.0",
+			origin: dying("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"),
+			do:     looksWhole, want: []string{"cut"}},
+		{
+			name: "a head of 100 KB", origin: dying("HTTP/1.1 200 OK\r\nX: " + strings.Repeat("a", 100<<10) +
+				"\r\nContent-Length: 0\r\n\r\n"), do: down(get+"\r\n", status), want: []string{"502 "},
+		},
+		{
+			name: "CL twice, differing", origin: dying("HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nabc"),
+			do: down(get+"\r\n", status), want: []string{"502 "},
+		},
+		{name: "TE + CL",
+			origin: saying("HTTP/1.1 200 OK\r\nContent-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"), do: teWins,
 			want: []string{"200 ok, no CL, origin's connection dropped", "502*"}},
-		{name: "bytes behind the response", origin: saying("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nPOISON"), do: poison,
+		{name: "bytes behind the response",
+			origin: saying("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nPOISON"), do: poison,
 			want: []string{"never delivered"}},
-		{name: "hop-by-hop fields of a response", origin: saying("HTTP/1.1 200 OK\r\nConnection: X-Secret\r\nX-Secret: 1\r\nKeep-Alive: 5\r\nProxy-Authenticate: Basic\r\nContent-Length: 0\r\n\r\n"),
-			do: down(get+"\r\n", func(m message) string { return m.fields.get("x-secret") + m.fields.get("keep-alive") }), want: []string{"200 "}},
-		{name: "the client resets its connection while the origin thinks", origin: thinking, do: abortThinking, want: []string{"origin's connection closed soon"}},
-		{name: "the client goes in the middle of a body", origin: pouring, do: abortPouring, want: []string{"the origin's write failed soon"}},
-		{name: "connect refused, another host", only: true, do: several("GET /two/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"}},
-		{name: "connect refused, POST, another host", only: true, do: several("POST /two/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"}},
-		{name: "connect timeout, another host", only: true, slow: true, do: several("GET /both/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"}},
-		{name: "no response in time, another host", only: true, slow: true, do: several("GET /late/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"}},
-		{name: "no response in time, PUT, another host", only: true, slow: true, do: several("PUT /late/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"}},
-		{name: "no response in time, POST that may come twice", only: true, slow: true, do: several("POST /latecall/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"}},
+		{name: "hop-by-hop fields of a response",
+			origin: saying("HTTP/1.1 200 OK\r\nConnection: X-Secret\r\nX-Secret: 1\r\nKeep-Alive: 5\r\nProxy-Authenticate: " +
+				"Basic\r\nContent-Length: 0\r\n\r\n"),
+			do:   down(get+"\r\n", func(m message) string { return m.fields.get("x-secret") + m.fields.get("keep-alive") }),
+			want: []string{"200 "}},
+		{
+			name: "the client resets its connection while the origin thinks", origin: thinking,
+			do: abortThinking, want: []string{"origin's connection closed soon"},
+		},
+		{
+			name: "the client goes in the middle of a body", origin: pouring, do: abortPouring,
+			want: []string{"the origin's write failed soon"},
+		},
+		{
+			name: "connect refused, another host", only: true, do: several("GET /two/ HTTP/1.1\r\nHost: a\r\n\r\n"),
+			want: []string{"200 200 200 200"},
+		},
+		{
+			name: "connect refused, POST, another host", only: true,
+			do: several("POST /two/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"},
+		},
+		{
+			name: "connect timeout, another host", only: true, slow: true,
+			do: several("GET /both/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"},
+		},
+		{
+			name: "no response in time, another host", only: true, slow: true,
+			do: several("GET /late/ HTTP/1.1\r\nHost: a\r\n\r\n"), want: []string{"200 200 200 200"},
+		},
+		{
+			name: "no response in time, PUT, another host", only: true, slow: true,
+			do: several("PUT /late/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"},
+		},
+		{
+			name: "no response in time, POST that may come twice", only: true, slow: true,
+			do: several("POST /latecall/ HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"), want: []string{"200 200 200 200"},
+		},
 		{name: "connect refused", only: true, do: down("GET /none/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"502 ", "503 "}},
-		{name: "connect timeout", only: true, slow: true, do: down("GET /hang/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"504 "}},
-		{name: "no response in time", only: true, slow: true, origin: thinking, do: down("GET /slow/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"504 "}},
+		{
+			name: "connect timeout", only: true, slow: true, do: down("GET /hang/ HTTP/1.1\r\nHost: a\r\n\r\n", status),
+			want: []string{"504 "},
+		},
+		{
+			name: "no response in time", only: true, slow: true, origin: thinking,
+			do: down("GET /slow/ HTTP/1.1\r\nHost: a\r\n\r\n", status), want: []string{"504 "},
+		},
 	}
 }
 

@@ -51,7 +51,8 @@ func (w *world) run(b *behaviour) string {
 	w.begin(b.origin)
 	got := b.do(w)
 	// A request whose client has left may still be on its way to the origin, which counts those of the next case.
-	if got == "-" || strings.HasPrefix(got, "- close") || slices.ContainsFunc(b.want, func(want string) bool { return strings.Contains(want, "up *") }) {
+	if got == "-" || strings.HasPrefix(got, "- close") ||
+		slices.ContainsFunc(b.want, func(want string) bool { return strings.Contains(want, "up *") }) {
 		w.waitFor(time.Second, func() bool { return len(w.requests()) > 0 })
 	}
 	return got

@@ -172,7 +172,8 @@ func (p *peer) start(o *origin, t *worldTLS) (*world, func(), error) {
 		return nil, nil, err
 	}
 	t = &worldTLS{rig.FreeAddr(), rig.FreeAddr(), rig.FreeAddr(), t.pki, t.origin}
-	r, err := p.Start(o.ln.Addr().String(), append(t.pairs(), "{dead}", rig.FreeAddr(), "{hangs}", hangs, "{mute}", mute.Addr().String(), "{backendh2}", backend.Addr, "{backendgrpc}", calls.Addr, "{pass}", nginxPass)...)
+	r, err := p.Start(o.ln.Addr().String(), append(t.pairs(), "{dead}", rig.FreeAddr(), "{hangs}", hangs,
+		"{mute}", mute.Addr().String(), "{backendh2}", backend.Addr, "{backendgrpc}", calls.Addr, "{pass}", nginxPass)...)
 	stop := func() {
 		if r != nil {
 			r.Stop()
@@ -186,7 +187,10 @@ func (p *peer) start(o *origin, t *worldTLS) (*world, func(), error) {
 		stop()
 		return nil, nil, err
 	}
-	w := &world{proxy: r.Addr, h2: r.H2, origin: o, headTimeout: p.head, second: p.second, backendH2: backend, backendGRPC: calls, drain: r.Drain, tls: t}
+	w := &world{
+		proxy: r.Addr, h2: r.H2, origin: o, headTimeout: p.head, second: p.second, backendH2: backend,
+		backendGRPC: calls, drain: r.Drain, tls: t,
+	}
 	return w, stop, nil
 }
 

@@ -42,7 +42,8 @@ func (o *originGRPC) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	body, _ := io.ReadAll(r.Body)
-	seen := fmt.Sprintf("%s, te %s, x-grpc-web %s, HTTP/%d", r.Header.Get("Content-Type"), r.Header.Get("Te"), r.Header.Get("X-Grpc-Web"), r.ProtoMajor)
+	seen := fmt.Sprintf("%s, te %s, x-grpc-web %s, HTTP/%d",
+		r.Header.Get("Content-Type"), r.Header.Get("Te"), r.Header.Get("X-Grpc-Web"), r.ProtoMajor)
 	o.last.Store(&seen)
 	w.Write(body)
 	if call == "Slowly" {
@@ -81,7 +82,8 @@ func call(path, contentType, body string, show func(*rig.Answer) string, more ..
 func callWeb(path, contentType, body string, more ...string) func(*world) string {
 	return func(w *world) string {
 		return w.client(func(c *conn) string {
-			head := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Type: %s\r\nX-Grpc-Web: 1\r\nContent-Length: %d\r\n", path, contentType, len(body))
+			head := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Type: %s\r\nX-Grpc-Web: 1\r\nContent-Length: %d\r\n",
+				path, contentType, len(body))
 			for _, line := range more {
 				head += line + "\r\n"
 			}
@@ -151,7 +153,8 @@ func preflight(origin string) func(*world) string {
 func streamed(w *world) string {
 	return w.client(func(c *conn) string {
 		body := base64.StdEncoding.EncodeToString([]byte(messageGRPC))
-		m := c.say(fmt.Sprintf("POST /web/p.S/Slowly HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc-web-text\r\nContent-Length: %d\r\n\r\n%s", len(body), body)).head()
+		m := c.say(fmt.Sprintf("POST /web/p.S/Slowly HTTP/1.1\r\nHost: a\r\nContent-Type: "+
+			"application/grpc-web-text\r\nContent-Length: %d\r\n\r\n%s", len(body), body)).head()
 		line, _ := c.line()
 		began := time.Now()
 		c.line()
@@ -160,6 +163,7 @@ func streamed(w *world) string {
 		if time.Since(began) < patience/8 {
 			when = "with the last"
 		}
-		return fmt.Sprintf("%d, the first message came %s", m.status(), when) + map[bool]string{true: "", false: " (" + line + ")"}[line != "" && m.whole]
+		return fmt.Sprintf("%d, the first message came %s", m.status(), when) +
+			map[bool]string{true: "", false: " (" + line + ")"}[line != "" && m.whole]
 	})
 }

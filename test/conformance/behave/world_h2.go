@@ -236,7 +236,8 @@ func tunnelH2(w *world) string {
 		if l.Settings[connect] != 1 {
 			return "not announced"
 		}
-		l.Say(1, false, ":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":path", "/x", ":authority", "a", "sec-websocket-version", "13")
+		l.Say(1, false, ":method", "CONNECT", ":protocol", "websocket", ":scheme", "http", ":path",
+			"/x", ":authority", "a", "sec-websocket-version", "13")
 		a := l.Of(1)
 		for len(a.Body) < 5 && a.End == "" && l.Step() {
 		}

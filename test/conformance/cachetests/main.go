@@ -121,7 +121,8 @@ func (s score) good() bool {
 }
 
 func (s score) String() string {
-	return fmt.Sprintf("%d of %d required tests passed, %d failed; %d of %d optimal ones passed", s.required, s.requiredOf, s.failed, s.optimal, s.optimalOf)
+	return fmt.Sprintf("%d of %d required tests passed, %d failed; %d of %d optimal ones passed",
+		s.required, s.requiredOf, s.failed, s.optimal, s.optimalOf)
 }
 
 // count prints each test that did not pass.

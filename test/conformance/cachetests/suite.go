@@ -53,7 +53,8 @@ func serveOrigin(suite string) (addr string, stop func(), err error) {
 	addr = rig.FreeAddr()
 	_, port, _ := net.SplitHostPort(addr)
 	c := exec.Command("node", filepath.Join(suite, "test-engine/server/server.mjs"))
-	c.Env = append(os.Environ(), "npm_config_protocol=http", "npm_config_port="+port, "npm_config_pidfile="+filepath.Join(filepath.Dir(suite), "pid"))
+	c.Env = append(os.Environ(), "npm_config_protocol=http", "npm_config_port="+port, "npm_config_pidfile="+
+		filepath.Join(filepath.Dir(suite), "pid"))
 	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var output bytes.Buffer
 	c.Stdout, c.Stderr = &output, &output

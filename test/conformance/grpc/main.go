@@ -139,7 +139,8 @@ func (p *proxy) soak(conn *grpc.ClientConn, calls, upgrades int) error {
 	}
 	done.Store(true)
 	all.Wait()
-	fmt.Printf("%d calls through %d upgrades in %v: %d failed\n", made.Load(), upgrades, time.Since(began).Round(time.Second), failed.Load())
+	fmt.Printf("%d calls through %d upgrades in %v: %d failed\n",
+		made.Load(), upgrades, time.Since(began).Round(time.Second), failed.Load())
 	if failed.Load() > 0 {
 		failure = errors.Join(failure, fmt.Errorf("%d of %d calls failed", failed.Load(), made.Load()))
 	}
@@ -163,7 +164,9 @@ func call(tc testgrpc.TestServiceClient, n int64) error {
 		return err
 	}
 	for range 3 {
-		if err := stream.Send(&testgrpc.StreamingOutputCallRequest{ResponseParameters: []*testgrpc.ResponseParameters{{Size: 100}}, Payload: body}); err != nil {
+		if err := stream.Send(&testgrpc.StreamingOutputCallRequest{
+			ResponseParameters: []*testgrpc.ResponseParameters{{Size: 100}}, Payload: body,
+		}); err != nil {
 			return err
 		}
 		if _, err := stream.Recv(); err != nil {

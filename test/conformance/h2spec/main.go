@@ -63,7 +63,8 @@ func test(addr string, more []string) (r result, err error) {
 	c.Stdout, c.Stderr = io.MultiWriter(os.Stdout, &said), os.Stderr
 	failed := c.Run()
 	lines := strings.Split(strings.TrimSpace(said.String()), "\n")
-	if _, err := fmt.Sscanf(lines[len(lines)-1], "%d tests, %d passed, %d skipped, %d failed", &r.of, &r.passed, &r.skipped, &r.failed); err != nil {
+	if _, err := fmt.Sscanf(lines[len(lines)-1], "%d tests, %d passed, %d skipped, %d failed",
+		&r.of, &r.passed, &r.skipped, &r.failed); err != nil {
 		return r, fmt.Errorf("run h2spec: %w", errors.Join(failed, err))
 	}
 	return r, nil

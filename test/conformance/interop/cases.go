@@ -56,7 +56,10 @@ var cases = []testCase{
 		check: func(t *trial) bool { return t.wire.down < 4*12*kb && t.early.Load() == 0 }},
 	{name: "zerortt", visit: visit{files: 40, size: 32, keepsSession: true}, connections: 2, quic: "early_data: true",
 		delay: 200 * time.Millisecond, check: func(t *trial) bool { return t.early.Load() >= 20 }},
-	{name: "versionnegotiation", visit: visit{files: 1, size: kb, version: reservedVersion}, check: func(t *trial) bool { return t.wire.negotiations > 0 }},
+	{
+		name: "versionnegotiation", visit: visit{files: 1, size: kb, version: reservedVersion},
+		check: func(t *trial) bool { return t.wire.negotiations > 0 },
+	},
 	{name: "v2", visit: visit{files: 1, size: kb, version: version2}, check: func(t *trial) bool { return t.wire.ofVersion2 > 0 }},
 	{name: "ecn", visit: visit{files: 1, size: mb, ecn: true}, check: func(t *trial) bool { return t.wire.marked > 100 }},
 	{name: "longrtt", visit: short, delay: 750 * time.Millisecond},

@@ -57,5 +57,6 @@ func ngtcp2Options(v visit) (options, evidence string) {
 	case v.version != 0: // with v2 first, see findings/quic-go-offers-a-version-that-ngtcp2-rejects.sh
 		options = fmt.Sprintf("--version=%#x --preferred-versions=v1,v2", v.version)
 	}
-	return options + " --download=. --exit-on-all-streams-close --no-quic-dump --no-http-dump --handshake-timeout=60s --sni=" + host, evidence
+	return options +
+		" --download=. --exit-on-all-streams-close --no-quic-dump --no-http-dump --handshake-timeout=60s --sni=" + host, evidence
 }

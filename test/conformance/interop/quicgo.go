@@ -78,7 +78,9 @@ func (c *quicGo) visit(t *trial, v visit) error {
 
 func (c *quicGo) dial(t *trial, v visit) (*quic.Conn, error) {
 	secure := &tls.Config{InsecureSkipVerify: true, ServerName: host, NextProtos: []string{"h3"}}
-	config := &quic.Config{HandshakeIdleTimeout: 30 * time.Second, Tracer: func(context.Context, bool, quic.ConnectionID) qlogwriter.Trace { return c }}
+	config := &quic.Config{
+		HandshakeIdleTimeout: 30 * time.Second, Tracer: func(context.Context, bool, quic.ConnectionID) qlogwriter.Trace { return c },
+	}
 	switch {
 	case v.keepsSession:
 		secure.ClientSessionCache, config.TokenStore = c.sessions, c.tokens
@@ -162,7 +164,8 @@ func servesQUIC(addr string) error {
 	c.SetDeadline(time.Now().Add(3 * time.Second))
 	c.Write(p)
 	n, err := c.Read(p)
-	if _, versions, _ := bytes.Cut(p[:n], []byte("\x00\x00\x00\x00\x06sender\x08receiver")); err == nil && !bytes.Contains(versions, []byte{0, 0, 0, 1}) {
+	if _, versions, _ := bytes.Cut(p[:n], []byte("\x00\x00\x00\x00\x06sender\x08receiver")); err == nil &&
+		!bytes.Contains(versions, []byte{0, 0, 0, 1}) {
 		err = fmt.Errorf("got % x instead of a Version Negotiation packet", p[:n])
 	}
 	return err

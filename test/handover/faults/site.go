@@ -226,7 +226,9 @@ func (c *client) receive(conn net.Conn, overHTTP bool) error {
 	if !overHTTP {
 		return checkLines(conn, func(n int) { c.lines.Add(1); io.WriteString(conn, line(n)) })
 	}
-	t := &http.Transport{ForceAttemptHTTP2: true, DialTLSContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	t := &http.Transport{
+		ForceAttemptHTTP2: true, DialTLSContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+	}
 	res, err := (&http.Client{Transport: t}).Get("https://lab.example/")
 	if err != nil {
 		return err

@@ -141,7 +141,8 @@ func (p *checkedHost) user() Finding {
 		return ok("worker user", "without root, workers run as the current user")
 	}
 	if _, err := user.Lookup(name); err != nil {
-		return warn("worker user", "the user "+name+" does not exist; workers run as uid 65534", "useradd --system --shell /usr/sbin/nologin "+name)
+		return warn("worker user", "the user "+name+" does not exist; workers run as uid 65534",
+			"useradd --system --shell /usr/sbin/nologin "+name)
 	}
 	return ok("worker user", name)
 }

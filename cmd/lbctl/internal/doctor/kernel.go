@@ -138,7 +138,8 @@ func (p *checkedHost) link(name string) []Finding {
 		if attached && slices.ContainsFunc(cards, func(c netdev.Card) bool { return c.Driver == "igb" }) {
 			fix = detachFirst + fix // with a program, igb does not enlarge its buffers
 		}
-		found = append(found, warn("MTU "+name, fmt.Sprintf("%d is too small for full packets that are encapsulated to another node", a.MTU), fix))
+		found = append(found,
+			warn("MTU "+name, fmt.Sprintf("%d is too small for full packets that are encapsulated to another node", a.MTU), fix))
 	}
 	for _, c := range cards {
 		found = append(found, p.cardFindings(c, attached)...)

@@ -31,8 +31,10 @@ func (p *checkedHost) nat() (found []Finding) {
 		case s.SourcePorts < fewSourcePorts:
 			found = append(found, warn(check, ports, morePorts))
 		case len(p.interfaces) > 1 && forwards == "0":
-			found = append(found, warn(check, "replies leave at the interface where the flow arrives, so each of fastpath.interfaces needs a route to the clients",
-				"sysctl -w "+forwarding+"=1 lets replies follow the routing table"))
+			found = append(found,
+				warn(check, "replies leave at the interface where the flow arrives, "+
+					"so each of fastpath.interfaces needs a route to the clients",
+					"sysctl -w "+forwarding+"=1 lets replies follow the routing table"))
 		default:
 			found = append(found, ok(check, ports))
 		}

@@ -15,7 +15,9 @@ func TestDoctorChecksThePortsAndRoutesOfNAT(t *testing.T) {
 	}{{30000, 1, "0", "ok"}, {0, 1, "0", "fail"}, {100, 1, "0", "warn"}, {30000, 2, "0", "warn"}, {30000, 2, "1", "ok"}} {
 		p := hostWith(t, map[string]string{"/proc/sys/net/ipv4/ip_forward": c.forwards})
 		p.interfaces = make([]string, c.interfaces)
-		p.daemon = &admin.Status{Services: []admin.Service{{Forward: "ipip"}, {Forward: "nat", Bind: "192.0.2.10:53", SourcePorts: c.ports}}}
+		p.daemon = &admin.Status{
+			Services: []admin.Service{{Forward: "ipip"}, {Forward: "nat", Bind: "192.0.2.10:53", SourcePorts: c.ports}},
+		}
 		if got := p.nat(); len(got) != 1 || got[0].Result != c.result {
 			t.Errorf("%+v: %+v", c, got)
 		}

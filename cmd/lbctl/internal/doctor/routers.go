@@ -33,7 +33,8 @@ func (p *checkedHost) routers() (found []Finding) {
 			continue
 		}
 		if _, err := os.ReadFile(peer.PasswordFile); err != nil {
-			found = append(found, bad("router "+peer.Name(), "password_file: "+err.Error(), "write the password of the session into "+peer.PasswordFile))
+			found = append(found,
+				bad("router "+peer.Name(), "password_file: "+err.Error(), "write the password of the session into "+peer.PasswordFile))
 		}
 	}
 	if p.config.Cluster != nil && len(p.config.Fastpath.Interfaces) == 0 {
@@ -83,7 +84,9 @@ func bfdPorts(peers []config.BGPPeer) (found []Finding) {
 		check := fmt.Sprintf("UDP port %d", port)
 		c, err := net.ListenPacket("udp", fmt.Sprintf(":%d", port))
 		if err != nil {
-			found = append(found, bad(check, "BFD cannot receive packets: "+err.Error(), fmt.Sprintf("find the program and stop it: ss -lunp 'sport = :%d'", port)))
+			found = append(found,
+				bad(check, "BFD cannot receive packets: "+
+					err.Error(), fmt.Sprintf("find the program and stop it: ss -lunp 'sport = :%d'", port)))
 			continue
 		}
 		c.Close()

@@ -21,12 +21,15 @@ func TestDoctorShowsWhyARouterHasNoRoutes(t *testing.T) {
 		t.Errorf("without announce.bgp: %v", found)
 	}
 	missing := filepath.Join(t.TempDir(), "tor.key")
-	p.config.Announce.BGP = &config.BGPSettings{AS: 65011, Peers: []config.BGPPeer{{Address: router, AS: 65000, BFD: true, PasswordFile: missing}}}
+	p.config.Announce.BGP = &config.BGPSettings{
+		AS: 65011, Peers: []config.BGPPeer{{Address: router, AS: 65000, BFD: true, PasswordFile: missing}},
+	}
 	for _, c := range []struct {
 		session        api.BGPPeer
 		result, detail string
 	}{
-		{api.BGPPeer{Address: router, State: "connecting", Error: "the router refuses connections to port 179", Do: "start BGP"}, "fail", "refuses connections"},
+		{api.BGPPeer{Address: router, State: "connecting", Error: "the router refuses connections to port 179", Do: "start BGP"},
+			"fail", "refuses connections"},
 		{api.BGPPeer{Address: router, State: "established", BFD: "down", VIPs: make([]netip.Addr, 1)}, "warn", "BFD is down"},
 		{api.BGPPeer{Address: router, State: "established", BFD: "up", VIPs: make([]netip.Addr, 2)}, "ok", "2 routes"},
 	} {

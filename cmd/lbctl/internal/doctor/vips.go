@@ -25,8 +25,11 @@ func (p *checkedHost) vips() []Finding {
 		vip := l.Bind.Addr()
 		if name, network := networkOf(vip, hostNetworks()); name != "" && !seen[vip] {
 			seen[vip] = true
-			found = append(found, warn("VIP "+vip.String(), fmt.Sprintf("the address is in %s, the network of %s, where lbd does not answer ARP or neighbour discovery for it", network, name),
-				fmt.Sprintf("add this line to the configuration of each node: announce: { l2: { interfaces: [%s] } }", name)))
+			found = append(found,
+				warn("VIP "+vip.String(),
+					fmt.Sprintf("the address is in %s, the network of %s, where lbd does not answer ARP or neighbour discovery for it",
+						network, name),
+					fmt.Sprintf("add this line to the configuration of each node: announce: { l2: { interfaces: [%s] } }", name)))
 		}
 	}
 	return found

@@ -30,8 +30,13 @@ func TestDoctorNamesVIPsThatHostsInTheirNetworkCannotReach(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", address, got, want)
 		}
 	}
-	p := checkedHost{daemon: &admin.Status{Problems: []api.Problem{{Subject: "pool app"}, {Subject: "VIP 10.0.0.50", Text: "no host answers", Do: "ip addr add"}}}}
-	if found := p.vips(); len(found) != 1 || found[0].Result != "fail" || !strings.Contains(found[0].Found, "no host answers") || found[0].Fix != "ip addr add" {
+	p := checkedHost{
+		daemon: &admin.Status{
+			Problems: []api.Problem{{Subject: "pool app"}, {Subject: "VIP 10.0.0.50", Text: "no host answers", Do: "ip addr add"}},
+		},
+	}
+	if found := p.vips(); len(found) != 1 || found[0].Result != "fail" ||
+		!strings.Contains(found[0].Found, "no host answers") || found[0].Fix != "ip addr add" {
 		t.Errorf("what the daemon found is shown as %v", found)
 	}
 }
@@ -40,10 +45,14 @@ func TestDoctorShowsHowEachVIPIsAnnounced(t *testing.T) {
 	vip := netip.MustParseAddr("192.0.2.10")
 	routed, router := []steering.Reach{{VIP: vip, Routed: true}}, netip.MustParseAddr("10.0.0.1")
 	for want, status := range map[string]admin.Status{
-		"ok announced: ARP by a":                              {VIPs: []steering.Reach{{VIP: vip, Nodes: []string{"a"}}}},
-		"ok announced: BGP to 10.0.0.1":                       {VIPs: routed, Routers: []api.BGPPeer{{Address: router, VIPs: []netip.Addr{vip}}}},
+		"ok announced: ARP by a": {VIPs: []steering.Reach{{VIP: vip, Nodes: []string{"a"}}}},
+		"ok announced: BGP to 10.0.0.1": {
+			VIPs: routed, Routers: []api.BGPPeer{{Address: router, VIPs: []netip.Addr{vip}}},
+		},
 		"warn announced: no, because no router has its route": {VIPs: routed, Routers: []api.BGPPeer{{Address: router}}},
-		"fail eth0 has no link":                               {Problems: []api.Problem{{Subject: "announce.l2", Text: "eth0 has no link"}}},
+		"fail eth0 has no link": {
+			Problems: []api.Problem{{Subject: "announce.l2", Text: "eth0 has no link"}},
+		},
 	} {
 		if found := (&checkedHost{daemon: &status}).vips(); len(found) != 1 || found[0].Result+" "+found[0].Found != want {
 			t.Errorf("got %v, want %s", found, want)

@@ -63,7 +63,9 @@ type column struct {
 var columns = []column{
 	{"BACKEND", 0, func(r rate) string { return r.name }, func(a, b rate) int { return cmp.Compare(a.name, b.name) }, 0},
 	{"STATE", 9, func(r rate) string { return r.state }, func(a, b rate) int { return cmp.Compare(a.state, b.state) }, 0},
-	{"CONN", 6, func(r rate) string { return strconv.Itoa(r.connections) }, func(a, b rate) int { return cmp.Compare(b.connections, a.connections) }, 3},
+	{"CONN", 6, func(r rate) string { return strconv.Itoa(r.connections) }, func(a, b rate) int {
+		return cmp.Compare(b.connections, a.connections)
+	}, 3},
 	{"ACTIVE", 6, func(r rate) string { return strconv.Itoa(r.active) }, func(a, b rate) int { return cmp.Compare(b.active, a.active) }, 1},
 	{"REQ/S", 8, func(r rate) string { return amount(r.requests) }, func(a, b rate) int { return cmp.Compare(b.requests, a.requests) }, 0},
 	{"ERR/S", 7, func(r rate) string { return amount(r.errors) }, func(a, b rate) int { return cmp.Compare(b.errors, a.errors) }, 0},

@@ -54,7 +54,8 @@ func TestTheHitRatioIsShownForListenersWithACache(t *testing.T) {
 		t.Errorf("without a cache:\n%s", got)
 	}
 	shown(admin.TrafficCounters{Name: "web", Requests: 100, Cacheable: 100, Cached: 100}, admin.TrafficCounters{Name: "api"})
-	got := shown(admin.TrafficCounters{Name: "web", Requests: 300, Cacheable: 300, Cached: 150}, admin.TrafficCounters{Name: "api", Requests: 7})
+	got := shown(admin.TrafficCounters{Name: "web", Requests: 300, Cacheable: 300, Cached: 150},
+		admin.TrafficCounters{Name: "api", Requests: 7})
 	if want := "LISTENER CONN REQ/S ERR/S CACHED\nweb 0 200 0 25.0%\napi 0 7.0 0 -"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
@@ -65,11 +66,16 @@ func TestRatesAreOfTheTimeBetweenTwoLooks(t *testing.T) {
 	latency := func(n uint64) *admin.Latency {
 		return &admin.Latency{Count: 100 * n, Buckets: []stats.Bucket{{Le: .001, N: 50 * n}, {Le: .01, N: 90 * n}, {Le: .1, N: 98 * n}}}
 	}
-	m.learn(admin.Traffic{Time: began, Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1000, Errors: 5, BytesOut: 1e6, Latency: latency(7)}}})
+	m.learn(admin.Traffic{
+		Time: began, Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1000, Errors: 5, BytesOut: 1e6, Latency: latency(7)}},
+	})
 	if r := m.listeners[0]; r.requests != 0 || !r.timed {
 		t.Errorf("after one look: %+v, want no rates", r)
 	}
-	m.learn(admin.Traffic{Time: began.Add(2 * time.Second), Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1200, Errors: 6, BytesOut: 3e6, Connections: 4, Latency: latency(8)}}})
+	m.learn(admin.Traffic{
+		Time:      began.Add(2 * time.Second),
+		Listeners: []admin.TrafficCounters{{Name: "web", Requests: 1200, Errors: 6, BytesOut: 3e6, Connections: 4, Latency: latency(8)}},
+	})
 	r := m.listeners[0]
 	if r.requests != 100 || r.errors != .5 || r.out != 1e6 || r.connections != 4 {
 		t.Errorf("rates %+v", r)
@@ -148,7 +154,9 @@ func TestKeysChooseAndDrainABackend(t *testing.T) {
 func TestTheChosenBackendStaysChosen(t *testing.T) {
 	m := looked(admin.TrafficCounters{Name: "app/a", Requests: 10}, admin.TrafficCounters{Name: "app/b", Requests: 30})
 	press(m, "j")
-	m.learn(admin.Traffic{Time: began.Add(2 * time.Second), Backends: []admin.TrafficCounters{{Name: "app/a", Requests: 1000}, {Name: "app/b", Requests: 31}}})
+	m.learn(admin.Traffic{
+		Time: began.Add(2 * time.Second), Backends: []admin.TrafficCounters{{Name: "app/a", Requests: 1000}, {Name: "app/b", Requests: 31}},
+	})
 	if names(m.shown()) != "app/a app/b" || m.selected != "app/b" {
 		t.Errorf("%s, chosen %s; want app/b still", names(m.shown()), m.selected)
 	}
@@ -175,7 +183,9 @@ func TestAFilterHidesTheRest(t *testing.T) {
 func TestThePictureFitsTheTerminal(t *testing.T) {
 	var flows []admin.TrafficCounters
 	for i := range 500 {
-		flows = append(flows, admin.TrafficCounters{Name: fmt.Sprintf("a-pool-with-quite-a-long-name/10.20.%d.%d:8080", i/256, i%256), State: "up", Requests: float64(i)})
+		flows = append(flows, admin.TrafficCounters{
+			Name: fmt.Sprintf("a-pool-with-quite-a-long-name/10.20.%d.%d:8080", i/256, i%256), State: "up", Requests: float64(i),
+		})
 	}
 	m := looked(flows...)
 	for _, size := range [][2]int{{80, 24}, {40, 12}, {200, 50}} {
@@ -223,7 +233,8 @@ func TestANarrowTerminalKeepsNames(t *testing.T) {
 
 func TestPacketsTakeAsManyLinesAsTheyNeed(t *testing.T) {
 	m := looked()
-	m.packets = []rate{{state: "pass", name: "xdp_local", packets: 251}, {state: "pass", name: "xdp_not_vip", packets: 192}, {state: "send", name: "xdp_sent", packets: 3}}
+	m.packets = []rate{{state: "pass", name: "xdp_local", packets: 251},
+		{state: "pass", name: "xdp_not_vip", packets: 192}, {state: "send", name: "xdp_sent", packets: 3}}
 	var got []string
 	for _, l := range m.lines(60, 20) {
 		if strings.Contains(l.text, "xdp_") {

@@ -38,7 +38,10 @@ func openScreen(in, out *os.File) (*screen, error) {
 	if err != nil {
 		return nil, fmt.Errorf("take over the terminal: %w", err)
 	}
-	s := &screen{in: in, out: out, restore: restore, colour: os.Getenv("NO_COLOR") == "", blocks: utf8Locale(), keys: make(chan string), done: make(chan struct{}), read: make(chan struct{})}
+	s := &screen{
+		in: in, out: out, restore: restore, colour: os.Getenv("NO_COLOR") == "", blocks: utf8Locale(),
+		keys: make(chan string), done: make(chan struct{}), read: make(chan struct{}),
+	}
 	fmt.Fprint(out, otherScreen)
 	go s.runKeys()
 	return s, nil

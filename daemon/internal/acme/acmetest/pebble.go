@@ -66,8 +66,9 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 		t.Fatal(err)
 	}
 	settings := map[string]any{
-		"listenAddress": c.address, "managementListenAddress": c.manage[len("https://"):], "certificate": c.File, "privateKey": filepath.Join(dir, "ca.key"),
-		"httpPort": ports.HTTP, "tlsPort": ports.TLS,
+		"listenAddress": c.address, "managementListenAddress": c.manage[len("https://"):], "certificate": c.File,
+		"privateKey": filepath.Join(dir, "ca.key"),
+		"httpPort":   ports.HTTP, "tlsPort": ports.TLS,
 		"keyAlgorithm": testenv.Amount("rsa", "ecdsa"), // each start generates two keys
 	}
 	maps.Copy(settings, ports.More)
@@ -81,9 +82,12 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 	roots := x509.NewCertPool()
 	file, _ := os.ReadFile(c.File)
 	roots.AppendCertsFromPEM(file)
-	c.client = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+	c.client = &http.Client{
+		Timeout: 5 * time.Second, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true},
+	}
 	c.env = append([]string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0", "PEBBLE_AUTHZREUSE=0"}, env...)
-	c.run("pebble-challtestsrv", "-defaultIPv4", "127.0.0.1", "-defaultIPv6", "", "-dnsserver", dns, "-doh", "", "-http01", "", "-https01", "", "-tlsalpn01", "", "-management", c.Admin)
+	c.run("pebble-challtestsrv", "-defaultIPv4", "127.0.0.1", "-defaultIPv6", "", "-dnsserver", dns,
+		"-doh", "", "-http01", "", "-https01", "", "-tlsalpn01", "", "-management", c.Admin)
 	c.until("pebble-challtestsrv", func() bool {
 		query, err := net.DialTimeout("tcp", dns, time.Second)
 		if err == nil {
