@@ -10,12 +10,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Allow or reject requests by the network of the client. On a `tcp` or `tls` listener, it resets connections.
+// Allow or reject requests by the client's network. On a `tcp` or `tls` listener, rejected connections are reset.
 type accessSettings struct {
-	// Networks whose requests pass. If the list is not empty, clients in neither list get
-	// a 403.
+	// Networks whose requests are allowed. If this list is not empty, clients that are in neither `allow` nor `deny`
+	// get a 403.
 	Allow []netip.Prefix `yaml:"allow" range:"0..10000"`
-	// Networks whose requests get a 403. The longest matching prefix in both lists decides.
+	// Networks whose requests get a 403. If a client is in both `allow` and `deny`, the longest matching prefix
+	// decides.
 	Deny []netip.Prefix `yaml:"deny" range:"0..10000"`
 }
 

@@ -19,13 +19,13 @@ import (
 type basicAuthSettings struct {
 	// Name of the protected area, which browsers show in the password dialog.
 	Realm string `yaml:"realm" default:"restricted" range:"1..128"`
-	// User names with hashes of their passwords, as `lbctl password` prints them. Beside bcrypt, lbd reads `$5$`, `$6$`,
-	// `$apr1$`, `$1$`, `{SHA}` and `{SSHA}`.
+	// User names and their password hashes, as `lbctl password` prints them. Besides bcrypt, lbd accepts `$5$`, `$6$`,
+	// `$apr1$`, `$1$`, `{SHA}` and `{SSHA}` hashes.
 	Users map[string]string `yaml:"users" range:"0..10000"`
 	// File with more users, one `name:hash` per line, as `htpasswd` writes it.
 	File config.File `yaml:"file"`
-	// Request header that carries the user name to the backend. Clients cannot set it on
-	// any route. Default: none.
+	// Request header that carries the user name to the backend. Clients cannot set this header on any route. Default:
+	// none.
 	Header string `yaml:"header"`
 }
 

@@ -7,11 +7,11 @@ import (
 
 // Limit the size of request bodies, and read them before a backend is selected.
 type bodySettings struct {
-	// Largest body of a request; a longer one gets a 413. WebSockets and calls to `grpc` pools have no limit.
-	// Default: no limit.
+	// Maximum size of a request body. A larger request gets a 413. The limit does not apply to WebSockets or to calls
+	// to `grpc` pools. Default: no limit.
 	Max config.Bytes `yaml:"max" range:"1B..1TiB"`
-	// Bytes of a body that are read before a backend is selected, so that slow uploads occupy none. They stay in
-	// memory, and the rest is streamed. Default: none.
+	// How much of a request body lbd reads before it selects a backend, so that slow uploads do not occupy a backend.
+	// These bytes are held in memory, and the rest is streamed. Default: no buffering.
 	Buffer config.Bytes `yaml:"buffer" range:"1B..64MiB"`
 }
 

@@ -11,47 +11,48 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Store responses and serve later requests with them (HTTP cache).
+// Store responses and reuse them for later requests (HTTP cache).
 type cacheSettings struct {
-	// Lifetime of responses that state none. 0: of these, only responses with
-	// Cache-Control: public are stored. It applies neither to event streams nor to requests with
-	// cookies or credentials that are not in `key`.
+	// Lifetime of responses that do not state their own. If it is 0, such a response is stored only if it has
+	// `Cache-Control: public`. This lifetime does not apply to event streams, or to requests with cookies or
+	// credentials that are not in `key`.
 	TTL time.Duration `yaml:"ttl" range:"0s..720h"`
-	// Derive a missing lifetime from Last-Modified: a tenth of the time since then, at most a day.
+	// If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at
+	// most a day.
 	Heuristic bool `yaml:"heuristic"`
-	// Use of stale responses, unless a response has its own directives for it. It does not apply to
-	// responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
+	// When the cache may serve stale responses. A response's own directives for this take precedence. These settings
+	// do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
 	Stale staleSettings `yaml:"stale"`
-	// Maximum size of a stored response. Of one larger than an eighth of the cache, only the parts
-	// are stored that clients request by ranges.
+	// Maximum size of a stored response. If a response is larger than an eighth of the cache, lbd stores only the
+	// parts that clients ask for in range requests.
 	MaxObject config.Bytes `yaml:"max_object" default:"1GiB" range:"1KiB..1TiB"`
-	// Parts of requests that select the response, besides scheme, host, path and query.
+	// Parts of a request that make up the cache key, in addition to the scheme, host, path and query.
 	Key keySettings `yaml:"key"`
-	// Treatment of the cookies that are not in `key`. With `drop`, backends do not get them with GET and HEAD, so `ttl`
-	// applies to these requests too, and their responses cannot replace these cookies. Other methods and WebSockets keep them.
-	// Exempt users who are signed in with `unless`.
+	// What happens to cookies that are not in `key`. With `drop`, lbd removes them from GET and HEAD requests to the
+	// backend. `ttl` then applies to these requests too, and their responses cannot replace the dropped cookies. Other
+	// methods and WebSockets keep their cookies. Use `unless` to exempt logged-in users.
 	Cookies string `yaml:"cookies" default:"keep" one:"keep|drop"`
-	// Add the response header Cache-Status (RFC 9211), which shows the decision of the cache.
+	// Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request.
 	Status bool `yaml:"status" default:"true"`
-	// Clients that can get a new response with Cache-Control: no-cache. `trusted` selects the
-	// networks in `trusted`.
+	// Clients that may force a fresh response by sending `Cache-Control: no-cache`. The value `trusted` means the
+	// networks that the `trusted` setting lists.
 	Reload string `yaml:"reload" default:"off" one:"off|trusted|all"`
 }
 
 type staleSettings struct {
-	// Time after the lifetime in which the stale response is served while the cache gets a new one.
+	// How long after its expiry a response is still served while the cache fetches a new one.
 	Revalidate time.Duration `yaml:"revalidate" range:"0s..720h"`
-	// Time after the lifetime in which the stale response is served if the backend fails.
+	// How long after its expiry a response is still served if the backend fails.
 	Error time.Duration `yaml:"error" default:"10m" range:"0s..720h"`
 }
 
 type keySettings struct {
-	// Query parameters without influence on the response, such as `utm_*`. The cache removes them
-	// from its requests to the backend.
+	// Query parameters that do not affect the response, such as `utm_*`. The cache leaves them out of the key, and
+	// removes them from its requests to the backend.
 	Without []string `yaml:"without" range:"0..100"`
-	// Request headers whose values select the response.
+	// Request headers whose values are part of the cache key.
 	Header []string `yaml:"header" range:"0..16"`
-	// Cookies whose values select the response.
+	// Cookies whose values are part of the cache key.
 	Cookie []string `yaml:"cookie" range:"0..16"`
 }
 

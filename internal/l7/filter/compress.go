@@ -12,12 +12,12 @@ import (
 
 // Compress responses for clients that accept it.
 type compressSettings struct {
-	// Encodings in order of preference, if the client accepts several equally.
+	// Encodings to offer, in order of preference. The order decides if the client accepts several equally.
 	Encodings []string `yaml:"encodings" default:"zstd,br,gzip" one:"zstd|br|gzip" range:"1..3"`
-	// Minimum size of a response. Smaller ones are not compressed.
+	// Minimum response size. Smaller responses are not compressed.
 	Min config.Bytes `yaml:"min" default:"1KiB" range:"0B..1GiB"`
-	// Media types of the responses, such as `text/*`. Default: text, JSON, JavaScript,
-	// XML, SVG, Wasm and uncompressed fonts.
+	// Media types to compress, such as `text/*`. Default: text, JSON, JavaScript, XML, SVG, Wasm and uncompressed
+	// fonts.
 	Types []string `yaml:"types" range:"1..100"`
 }
 

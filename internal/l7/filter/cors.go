@@ -10,20 +10,19 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Allow pages of other origins to send requests (CORS), and answer preflight requests.
+// Allow pages from other origins to send requests (CORS), and answer preflight requests.
 type corsSettings struct {
-	// Origins whose pages can read responses: `https://shop.example`,
-	// `https://*.shop.example` or `*`.
+	// Origins whose pages may read responses, such as `https://shop.example`, `https://*.shop.example` or `*`.
 	Origins []string `yaml:"origins" need:"true" range:"1..1000"`
-	// Request methods that these pages can use.
+	// Request methods that pages from the allowed origins may use.
 	Methods []string `yaml:"methods" default:"GET,HEAD,POST"`
-	// Request headers that these pages can set, besides those that every page can.
+	// Request headers that pages from the allowed origins may set, in addition to those that CORS always permits.
 	Headers []string `yaml:"headers"`
-	// Response headers that these pages can read, besides those that every page can.
+	// Response headers that pages from the allowed origins may read, in addition to those that CORS always exposes.
 	Expose []string `yaml:"expose"`
 	// Allow requests with cookies and other credentials.
 	Credentials bool `yaml:"credentials"`
-	// Time for which browsers cache the response to a preflight request.
+	// How long browsers may cache the response to a preflight request.
 	MaxAge time.Duration `yaml:"max_age" default:"10m" range:"0s..24h"`
 }
 

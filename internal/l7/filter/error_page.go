@@ -12,13 +12,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Send a page of your own instead of the proxy's text for errors.
+// Send your own error page instead of the proxy's error text.
 type errorPageSettings struct {
-	// File with the page. Its name ends in .html, .json, .txt or .xml. A changed file applies at once.
+	// File with the page. Its name must end in .html, .json, .txt or .xml. Changes to the file take effect at once.
 	File config.File `yaml:"file" need:"true"`
-	// Statuses of the responses that get the page.
+	// Response statuses for which the page is sent.
 	Status config.Statuses `yaml:"status" default:"500-599"`
-	// Also replace the responses of backends that have such a status, except for gRPC.
+	// Also replace backend responses that have one of these statuses, except for gRPC responses.
 	Backends bool `yaml:"backends"`
 }
 

@@ -18,25 +18,26 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed.
+// Ask a single sign-on (SSO) gateway, such as oauth2-proxy or Authelia, whether a request is allowed.
 type forwardAuthSettings struct {
-	// Pool of the gateway.
+	// Pool that contains the gateway.
 	Pool config.PoolRef `yaml:"pool" need:"true"`
-	// Path of the gateway that verifies requests. With a status of 2xx the request continues. Any
-	// other response is sent to the client. It can have a query and placeholders: `/auth?scope={header.x-scope}`.
+	// Path at which the gateway verifies requests. It may contain a query and placeholders, as in
+	// `/auth?scope={header.x-scope}`. If the gateway responds with 2xx, the request continues. Any other response is
+	// sent to the client.
 	Path string `yaml:"path" need:"true"`
-	// Headers that only the gateway gets, such as `x-original-url: "{url}"`. They replace the client's headers of the same
-	// name. A value can have placeholders; if it is empty then, the header is removed.
+	// Headers that are sent only to the gateway, such as `x-original-url: "{url}"`. They replace the client's headers
+	// of the same name. A value may contain placeholders. If it expands to an empty string, the header is removed.
 	Headers map[string]string `yaml:"headers" range:"0..64"`
-	// Page to which a client is redirected (302) if the gateway responds with 401. It is a path or a URL, such as
-	// `/oauth2/start?rd={url}`, and can have the placeholders of `redirect`. Default: the client gets the 401.
+	// Page to which the client is redirected (302) if the gateway responds with 401. It is a path or a URL, such as
+	// `/oauth2/start?rd={url}`, and may contain the same placeholders as `redirect`. Default: the client gets the 401.
 	SignIn string `yaml:"sign_in"`
-	// Response headers of the gateway that the request gets, such as the name of the user. Clients
-	// cannot set them on any route. With `authorization`, the gateway gets the
-	// client's value and the backend the gateway's.
+	// Headers to copy from the gateway's response into the request, such as one with the user name. Clients cannot set
+	// these headers on any route. If you list `authorization`, the gateway receives the client's value, and the
+	// backend receives the gateway's value.
 	Copy []string `yaml:"copy" range:"0..64"`
-	// Time for which a 2xx also applies to equal requests. They have the same method, URL, client
-	// address and headers, except for those of tracing. Default: no caching.
+	// How long lbd reuses a 2xx from the gateway for identical requests. Requests are identical if they have the same
+	// method, URL, client address and headers, apart from tracing headers. Default: no caching.
 	Cache time.Duration `yaml:"cache" range:"0s..1h"`
 }
 

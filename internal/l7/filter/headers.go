@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Remove, edit, set and add headers of requests and responses.
+// Remove, edit, set and add request and response headers.
 type headersSettings struct {
 	// Changes to the request that the backend receives.
 	Request edits `yaml:"request"`
@@ -23,7 +23,7 @@ type headersSettings struct {
 
 type responseEdits struct {
 	edits
-	// Statuses of the responses that are changed, such as `200-399`. Default: all.
+	// Response statuses to which the changes apply, such as `200-399`. Default: all.
 	Status config.Statuses `yaml:"status"`
 }
 
@@ -84,17 +84,18 @@ func headers(n config.Node) (l7.Filter, error) {
 	return f, nil
 }
 
-// edits are the changes to the headers of one direction.
+// edits lists the header changes for one direction: the request or the response.
 type edits struct {
-	// Names of headers to remove; `*` stands for any text, as in `x-b3-*`. Removal comes first.
+	// Names of headers to remove. `*` matches any text, as in `x-b3-*`. Headers are removed before the other changes
+	// apply.
 	Remove []string `yaml:"remove"`
-	// Replacements in the values of headers, one or a list for each name. Each line of a header, such as each
-	// `Set-Cookie`, is edited by itself, and is removed if it becomes empty.
+	// Search-and-replace rules for header values: one rule or a list of rules for each header name. Each header line,
+	// such as each `Set-Cookie`, is edited separately, and is removed if it becomes empty.
 	Replace map[string][]replacement `yaml:"replace"`
-	// Headers to set. They replace headers of the same name. A value can have placeholders, such as `{client}`; if it
-	// is empty then, the header is removed.
+	// Headers to set. They replace existing headers of the same name. A value may contain placeholders, such as
+	// `{client}`. If it expands to an empty string, the header is removed.
 	Set map[string]string `yaml:"set"`
-	// Headers to add. Headers of the same name stay. A value can have placeholders.
+	// Headers to add. Existing headers of the same name are kept. A value may contain placeholders.
 	Add map[string]string `yaml:"add"`
 }
 

@@ -12,11 +12,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// replacement is an edit of a header's value.
+// replacement is a search-and-replace rule for a header value.
 type replacement struct {
-	// Regular expression (RE2); each match in the value is replaced by `to`.
+	// Regular expression (RE2). Each match in the header value is replaced by `to`.
 	Regex string `yaml:"regex" need:"true"`
-	// Replacement for each match, in which `$1` is the text of the first group. It has no placeholders.
+	// Text that replaces each match. `$1` stands for the first capture group. Placeholders are not expanded.
 	To string `yaml:"to" need:"true"`
 }
 

@@ -18,22 +18,22 @@ import (
 
 // Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway.
 type jwtSettings struct {
-	// Issuer of the tokens, exactly as in their claim `iss`.
+	// Issuer of the tokens, exactly as it appears in their `iss` claim.
 	Issuer string `yaml:"issuer" need:"true" range:"1..1024"`
-	// Names of this API at the issuer. The claim `aud` of a token must have one of them.
+	// Names under which the issuer knows this API. A token's `aud` claim must contain one of them.
 	Audience []string `yaml:"audience" need:"true" range:"1..16"`
-	// Public keys of the issuer (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL
-	// again after 5 minutes, and at most once a minute for tokens with an unknown key. If that
-	// fails, it keeps the last keys.
+	// The issuer's public keys (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL again after 5 minutes.
+	// A token with an unknown key also triggers a fetch, at most once a minute. If a fetch fails, lbd keeps the
+	// previous keys.
 	Keys config.Source `yaml:"keys" need:"true"`
-	// Pool that serves the URL in `keys`. It needs `tls` if the URL begins with https.
+	// Pool that serves the URL in `keys`. The pool needs `tls` if the URL begins with https.
 	Pool config.PoolRef `yaml:"pool"`
-	// Request headers that the backend gets, each with a claim of the token. Clients cannot set them
-	// on any route. `realm_access.roles` names a nested claim. A list has commas
-	// between its elements, and an object is JSON. Commas in an element, control characters and outer
-	// spaces are percent-encoded.
+	// Claims to pass to the backend, as a map from request header name to claim name. Clients cannot set these headers
+	// on any route. A dotted name, such as `realm_access.roles`, selects a nested claim. A list is sent with commas
+	// between its elements, and an object is sent as JSON. Commas within an element, control characters, and leading
+	// and trailing spaces are percent-encoded.
 	Claims map[string]string `yaml:"claims" range:"0..64"`
-	// Tolerated difference between the clocks of this node and of the issuer.
+	// Tolerated difference between this node's clock and the issuer's clock.
 	Leeway time.Duration `yaml:"leeway" default:"30s" range:"0s..5m"`
 }
 

@@ -8,11 +8,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Send copies of requests to another pool, except those with a body over 64 KiB.
+// Send copies of requests to another pool. Requests with a body over 64 KiB are not copied.
 type mirrorSettings struct {
 	// Pool that receives the copies. Its responses are discarded.
 	Pool config.PoolRef `yaml:"pool" need:"true"`
-	// Share of the requests that are copied.
+	// Share of the requests to copy.
 	Share config.Share `yaml:"share" default:"100%"`
 }
 

@@ -13,33 +13,36 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Limit the rate and the number of concurrent requests. Requests above it get a 429.
+// Limit the request rate and the number of concurrent requests. Requests over a limit get a 429.
 type rateLimitSettings struct {
 	// Average number of requests per second. Default: no limit.
 	PerSecond *float64 `yaml:"per_second"`
-	// Number of requests that can arrive at once within the rate. Default: the requests
-	// of one second.
+	// Number of requests that may arrive at once without exceeding the rate limit. Default: one second's worth of
+	// requests.
 	Burst int `yaml:"burst"`
-	// Longest delay of a request above rate and burst, which then continues at the rate. Only a request that would
-	// wait longer gets a 429.
+	// Maximum time for which lbd delays a request that exceeds `per_second` and `burst`. Delayed requests continue at
+	// the configured rate. Only a request that would have to wait longer gets a 429.
 	Wait time.Duration `yaml:"wait" range:"0s..1m"`
 	// Maximum number of concurrent requests. Default: no limit.
 	InFlight int `yaml:"in_flight" range:"1..1000000"`
-	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 network (`protect.ipv6_prefix`).
-	// `header:NAME`: those with the same value of a header. `route`: all of the route. A text with placeholders, such as
-	// `{query.key|client}`: those for which it is the same.
-	// Spaces, separators and the scheme of credentials do not count in a value. A request that repeats
-	// the header with another value gets a 400. All requests without a value share one limit; `when` can exempt them.
+	// Which requests share a limit. With `client`, each IPv4 address or IPv6 network (`protect.ipv6_prefix`) has its
+	// own limit. With `header:NAME`, each value of that header has its own limit. With `route`, all requests on the
+	// route share one. With a text that contains placeholders, such as `{query.key|client}`, each expanded value has
+	// its own limit. Spaces, separators and the authentication scheme are ignored when values are compared. A request
+	// that repeats the header with a different value gets a 400. All requests without a value share one limit; use
+	// `when` to exempt them.
 	By string `yaml:"by" default:"client"`
-	// Nodes that count together. `node`: each node has the limit. `cluster`: all nodes
-	// together. The node that owns a key counts its requests. If it does not answer, each
-	// node applies its share of the limit: after 5 ms to one request of a key, and after 200 ms more to all.
-	// The nodes connect to the port of `cluster.bind` plus one.
+	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
+	// applies to all nodes together: each key (see `by`) has an owner node, which counts its requests. If the owner
+	// does not answer within 5 ms, a node decides one request for that key by its own share of the limit. After
+	// another 200 ms it decides all of them that way. The nodes connect to each other on the port of `cluster.bind`
+	// plus one.
 	Over string `yaml:"over" default:"node" one:"node|cluster"`
-	// Name under which limits of any listeners and routes count together. They need the same `per_second`, `by` and
-	// `over`. Default: the filter has its own counts.
+	// Name of a shared limit. Filters with the same name count their requests together, on any listener or route. They
+	// must have the same `per_second`, `by` and `over`. Default: the filter counts on its own.
 	Name string `yaml:"name" range:"1..63"`
-	// Reject and delay nothing, and report such requests in the access log and in `lbd_filter_events_total`.
+	// Do not reject or delay requests over the limit. Only report them, in the access log and in
+	// `lbd_filter_events_total`.
 	DryRun bool `yaml:"dry_run"`
 }
 

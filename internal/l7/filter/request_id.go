@@ -12,11 +12,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Give each request an ID, which backends, clients and the access log see.
+// Give each request an ID, which is sent to the backend and the client, and appears in the access log.
 type requestIDSettings struct {
-	// Header with the ID, in the request to the backend and in the response.
+	// Header that carries the ID, both in the request to the backend and in the response.
 	Header string `yaml:"header" default:"x-request-id"`
-	// Requests that keep the ID they arrive with. `trusted`: those from trusted proxies.
+	// Which requests keep the ID that they arrive with. With `trusted`, only requests from trusted proxies keep it.
 	Keep string `yaml:"keep" default:"trusted" one:"trusted|always|never"`
 }
 

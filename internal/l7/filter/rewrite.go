@@ -13,19 +13,19 @@ import (
 
 // Change the path, the query and the Host header that the backend receives.
 type rewriteSettings struct {
-	// Path prefix to replace by `to`. It ends at a slash: `/api` does not match /apix.
+	// Path prefix to replace with `to`. It matches only whole path segments: `/api` does not match /apix.
 	Prefix string `yaml:"prefix"`
-	// Regular expression (RE2); each match in the path is replaced by `to`.
+	// Regular expression (RE2). Each match in the path is replaced by `to`.
 	Regex string `yaml:"regex"`
-	// Replacement for the part of the path that matches. After `regex`, `$1` is the text
-	// of the first group. Without `prefix` and `regex` it replaces the whole path. It can have placeholders.
-	// A part after `?` replaces the query; `{query}` in it is that of the client.
+	// Text that replaces the matching part of the path, or the whole path if neither `prefix` nor `regex` is set. It
+	// may contain placeholders. With `regex`, `$1` stands for the first capture group. Anything after a `?` replaces
+	// the query, and `{query}` there stands for the client's original query.
 	To string `yaml:"to"`
-	// Changes to the parameters of the query. They follow `to`, and also apply if the path does not match.
+	// Changes to the query parameters. They are applied after `to`, and also if the path does not match.
 	Query queryEdits `yaml:"query"`
-	// Host header that the backend receives. It can have placeholders. Default: unchanged.
+	// Host header that the backend receives. It may contain placeholders. Default: unchanged.
 	Host string `yaml:"host"`
-	// Leave the URLs in responses unchanged, because the backend writes them as clients see them. By
+	// Leave the URLs in responses unchanged. Set this if the backend already writes URLs as clients see them. By
 	// default, lbd reverses the rewrite in `Location`, `Content-Location`, `Refresh` and `Link`.
 	KeepURLs bool `yaml:"keep_urls"`
 }

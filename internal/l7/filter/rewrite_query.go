@@ -15,12 +15,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// queryEdits are the changes to the parameters of a query.
+// queryEdits lists the changes to the query parameters.
 type queryEdits struct {
 	// Names of parameters to remove.
 	Remove []string `yaml:"remove" range:"0..64"`
-	// Parameters to set, without escapes. They replace parameters of the same name. A value can have placeholders; if it
-	// is empty then, the parameter is removed.
+	// Parameters to set, written without percent-encoding. They replace existing parameters of the same name. A value
+	// may contain placeholders. If it expands to an empty string, the parameter is removed.
 	Set map[string]string `yaml:"set" range:"0..64"`
 }
 
