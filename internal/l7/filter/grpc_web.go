@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Translate gRPC-Web requests of browsers to gRPC.
+// Translate gRPC-Web requests from browsers to gRPC.
 type grpcWebSettings struct{}
 
 // grpcWeb translates gRPC-Web (gRPC's PROTOCOL-WEB.md) to gRPC and back, so that browsers

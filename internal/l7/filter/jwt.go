@@ -23,7 +23,7 @@ type jwtSettings struct {
 	// Names under which the issuer knows this API. A token's `aud` claim must contain one of them.
 	Audience []string `yaml:"audience" need:"true" range:"1..16"`
 	// The issuer's public keys (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL again after 5 minutes.
-	// A token with an unknown key also triggers a fetch, at most once a minute. If a fetch fails, lbd keeps the
+	// A token with an unknown key also triggers a fetch, at most once every 3 s. If a fetch fails, lbd keeps the
 	// previous keys.
 	Keys config.Source `yaml:"keys" need:"true"`
 	// Pool that serves the URL in `keys`. The pool needs `tls` if the URL begins with https.
