@@ -69,11 +69,9 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	s := m.network.Probe(targets, now)
 	m.probeTargets, m.repeatSoon = s.probeTargets, s.repeat
 	m.results[workersCheck] = result{failed: v.Stalled, doubtful: !v.Accepting, passed: now, settle: workersSettle}
-	m.results[linkCheck] = result{failed: s.fault != "", indirect: s.silent, detail: s.fault, passed: s.passed, settle: linkSettle}
+	m.results[linkCheck] = s.result()
 	for name, r := range s.paths { // separate results, so that a path broken on all nodes cannot hide another fault
-		m.results[pathCheck+Check(name)] = result{
-			failed: r.fault != "", indirect: r.silent, detail: r.fault, passed: r.passed, settle: linkSettle,
-		}
+		m.results[pathCheck+Check(name)] = r.result()
 	}
 	for vip, routed := range s.routed {
 		c := route4Check
@@ -92,6 +90,11 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.measurePools(v, wanted, lost, now)
 	m.measurePaths(v, wanted, lost)
 	m.measureNames(v, now)
+}
+
+// result converts the state of a link into the result of its check.
+func (r ProbeResult) result() result {
+	return result{failed: r.fault != "", indirect: r.silent, detail: r.fault, stale: r.stale, passed: r.passed, settle: linkSettle}
 }
 
 // measureNames adds a result for each host name in pools with balance: first. A node that cannot resolve such a name

@@ -50,6 +50,7 @@ type ProbeResult struct {
 	fault  string    // a clause such as "eth0 has no link", or empty
 	silent bool      // the only evidence for the fault is unanswered probes
 	passed time.Time // everything has worked at or after this time; zero if unknown
+	stale  time.Time // if silent, when the last unanswered probe was sent
 }
 
 // UplinkStatus is the result of a measurement.
@@ -132,11 +133,20 @@ func (p *Prober) path(name string) func(passed time.Time, fault error) {
 }
 
 // silenceError is a fault whose only evidence is unanswered probes.
-type silenceError struct{ error }
+type silenceError struct {
+	error
+	probed time.Time // when the last of them was sent
+}
 
 func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
 	if fault != nil {
-		r.silent = errors.As(fault, new(silenceError)) && (r.fault == "" || r.silent)
+		silence, isSilence := errors.AsType[silenceError](fault)
+		r.silent = isSilence && (r.fault == "" || r.silent)
+		if !r.silent {
+			r.stale = time.Time{}
+		} else if silence.probed.After(r.stale) {
+			r.stale = silence.probed
+		}
 		r.fault, passed = cmp.Or(r.fault, fault.Error()), time.Time{}
 	}
 	if passed.Before(r.passed) {
@@ -269,7 +279,7 @@ func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
 		return []netip.Addr{h.address}, p.prefixes(h.link)
 	})
 	if g.silent {
-		return passed, silenceError{fmt.Errorf("the gateway %s does not respond on %s", h.address, name)}
+		return passed, silenceError{fmt.Errorf("the gateway %s does not respond on %s", h.address, name), g.failed}
 	}
 	return g.passed, nil
 }
@@ -361,7 +371,7 @@ func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr
 		// not confirm the fault.
 		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
 		p.status.probeTargets = append(p.status.probeTargets, known[:min(len(known), maxHosts/2)]...)
-		return passed, silenceError{fmt.Errorf("no host responds on %s", name)}
+		return passed, silenceError{fmt.Errorf("no host responds on %s", name), g.failed}
 	}
 	return g.passed, nil
 }

@@ -65,6 +65,7 @@ type groupKey probedHost
 // group is a set of hosts of which at least one must reply.
 type group struct {
 	passed time.Time // when the last answered probe was sent
+	failed time.Time // when the last probe that is known to be unanswered was sent
 	silent bool
 
 	probeTarget netip.Addr // the host that replied last; only it gets the next probe
@@ -231,6 +232,7 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 			return true
 		}
 	}
+	g.failed = g.last
 	// A saturated link drops some probes, so a busy interface is excused. The excuse ends after slowAfter, because
 	// saturation does not drop every probe for long, and the traffic may come only from the LAN.
 	isExcused := g.isBusy && now.Sub(g.first) < slowAfter

@@ -287,3 +287,18 @@ func TestALostProbeIsRepeatedSoon(t *testing.T) {
 		}
 	}
 }
+
+// Peers confirm a silent gateway as soon as the link is repaired, because only then do they receive the report.
+func TestOnlyAProbeAfterTheConfirmationWithdrawsForASilentGateway(t *testing.T) {
+	s, targets := newSite(t), UplinkTargets{vips: []netip.Addr{vip4}}
+	s.ip(s.node, "route add default via 10.0.0.1")
+	s.ip(s.router, "addr flush dev eth0")
+	tr := newTracker("a", false, s.now)
+	for i, want := range []bool{false, false, true} { // the second measurement sends the first probe that counts
+		silent := s.await(targets, "the gateway 10.0.0.1 does not respond on eth0")
+		in := input{results: map[Check]result{linkCheck: silent.result()}}
+		if lasts, _ := tr.outlasts([]Check{linkCheck}, in, s.now); lasts != want {
+			t.Errorf("measurement %d: the fault has outlasted its confirmation: %t, want %t", i, lasts, want)
+		}
+	}
+}
