@@ -74,7 +74,7 @@ type result struct {
 	indirect bool   // a failure means only that something did not reply
 	doubtful bool   // not failed, but doing too badly to confirm a peer's fault
 	detail   string // what a failed check has found
-	// stale is when the last failed probe of a pool started. The fault may have ended since then. It is zero if the
+	// stale is when the last failed probe started. The fault may have ended since then. It is zero if the
 	// result is current.
 	stale  time.Time
 	passed time.Time // when the last measurement started, if it passed
@@ -109,6 +109,7 @@ type tracker struct {
 	suspicion              Check // see report
 	trial                  int   // see State
 	trialBegan, trialGrown time.Time
+	trialFailed            bool           // an attempt has failed in the current trial
 	lastCause              time.Time      // when there was last a reason to be withdrawn
 	returned               time.Time      // when the last withdrawal ended
 	holdDown               time.Duration  // hold-down time for the current or last withdrawal
@@ -230,20 +231,23 @@ func (t *tracker) restore(now time.Time) {
 
 // advanceTrial runs the trial of a node whose fault only client traffic can reveal. The node withdrew because no
 // attempt succeeded, so a single success returns it to service. It also returns if its share reaches the full weight
-// without any client arriving.
+// without any client arriving. The trial ends after trialFailures failures, or when a single failure has left the
+// traffic history without a success after it.
 func (t *tracker) advanceTrial(r result, now time.Time) {
 	switch {
 	case t.trial == 0 && r.unanswered > 0: // earlier failures must not count against the trial
 		t.lastCause = now
 	case t.trial == 0:
 		if now.Sub(t.lastCause) >= t.holdDown {
-			t.trial, t.trialBegan, t.trialGrown = 1, now, now
+			t.trial, t.trialBegan, t.trialGrown, t.trialFailed = 1, now, now, false
 		}
 	case r.succeeded.After(t.trialBegan):
 		t.restore(now)
-	case r.unanswered >= trialFailures:
+	case r.unanswered >= trialFailures, r.unanswered == 0 && t.trialFailed:
 		t.trial, t.lastCause, t.holdDown = 0, now, min(2*t.holdDown, maxHoldDown)
-	case r.unanswered == 0 && now.Sub(t.trialGrown) >= trialStep:
+	case r.unanswered > 0:
+		t.trialFailed = true
+	case now.Sub(t.trialGrown) >= trialStep:
 		t.trial, t.trialGrown = trialGrowth*t.trial, now
 		if t.trial >= steering.TrialScale {
 			t.restore(now)

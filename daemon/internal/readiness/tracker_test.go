@@ -173,3 +173,17 @@ func TestAWithdrawnNodeAnnouncesItsVIPsIfNoOtherSupervisorRuns(t *testing.T) {
 		}
 	}
 }
+
+// The traffic history forgets a failure after stallMemory. That must not look like a site without clients.
+func TestATrialDoesNotGrowAfterAFailure(t *testing.T) {
+	now := time.Now()
+	tr := newTracker("a", false, now)
+	tr.withdraw(handshakeCheck, true, now)
+	for i, step := range []struct{ unanswered, trial int }{{0, 1}, {0, trialGrowth}, {1, trialGrowth}, {1, trialGrowth}, {0, 0}} {
+		now = now.Add(firstHoldDown)
+		tr.advanceTrial(result{unanswered: step.unanswered}, now)
+		if tr.trial != step.trial || !tr.withdrawn {
+			t.Errorf("step %d: trial %d, withdrawn %t; want the trial %d", i, tr.trial, tr.withdrawn, step.trial)
+		}
+	}
+}
