@@ -102,6 +102,7 @@ type Node struct {
 	serving         chan struct{} // closed once the first configuration serves
 	stopped         chan struct{} // closed when run has ended
 	overrideChanges semaphore     // one change of the overrides at a time
+	overrideWriter  overrideWriter
 	events          ring
 	stats           statsCache
 	snapshot        atomic.Pointer[Snapshot] // written by run, read by all; immutable

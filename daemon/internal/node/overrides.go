@@ -1,11 +1,14 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -43,15 +46,46 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 		return err
 	}
 	overrides.Backends = nil // package override saves them
-	if err := n.dataDir.WriteOverrides(overrides); err != nil {
-		return n.unsavedOverride(err)
+	var unsaved error
+	select {
+	case err := <-n.overrideWriter.start(n.dataDir, overrides):
+		if err != nil {
+			return n.unsavedOverride(err)
+		}
+	case <-time.After(overrideWriteTimeout):
+		unsaved = fail(Late, "check the disk", "the override is applied, but a restart would undo it, "+
+			"because the write to %s has not finished after %v", n.dataDir.Path, overrideWriteTimeout)
 	}
-	return n.do(func() {
+	err = n.do(func() {
 		n.overrides = overrides
 		n.updateNodeDrain()
 		n.updateListenerDrains() // now, not at the next tick, or a new drain could inherit an earlier one's state
 		n.event(e)
 	})
+	return cmp.Or(err, unsaved)
+}
+
+// overrideWriteTimeout is how long a drain waits for the disk before it applies unsaved. A node whose disk hangs is
+// just the one that an operator wants to drain.
+const overrideWriteTimeout = 5 * time.Second
+
+// overrideWriter saves the overrides in the background, so that a command need not wait for a hanging disk.
+type overrideWriter struct {
+	newest  atomic.Pointer[datadir.Overrides]
+	writing sync.Mutex
+}
+
+// start begins to save o, and returns a channel for the result. Writes that have queued up behind a hanging one all
+// save the newest overrides, so their order does not matter.
+func (w *overrideWriter) start(dir datadir.Dir, o datadir.Overrides) <-chan error {
+	w.newest.Store(&o)
+	done := make(chan error, 1)
+	go func() {
+		w.writing.Lock()
+		defer w.writing.Unlock()
+		done <- dir.WriteOverrides(*w.newest.Load())
+	}()
+	return done
 }
 
 // overrideTimeout bounds how long a command waits for the workers. A busy worker applies an

@@ -238,3 +238,28 @@ func TestABrokenFileStaysAProblemAfterAnEditThatReadsNoFiles(t *testing.T) {
 		t.Errorf("the problems of files are %q", problems)
 	}
 }
+
+// A named pipe stands for the disk: opening it for a write hangs until the test opens it too.
+func TestANodeWithAHangingDiskCanBeDrained(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	var passed atomic.Int64
+	n := startWithoutQuorum(t, &passed)
+	after(t, n, &passed, storeTime)
+	path := filepath.Join(n.dataDir.Path, "drains.json.new")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	err := n.DrainNode(t.Context(), "", true, api.ChangeOptions{})
+	if err == nil || !strings.Contains(err.Error(), "a restart would undo it") {
+		t.Errorf("got the error %v, want one that says that the drain is not saved", err)
+	}
+	if n.Snapshot().Overrides.DrainSince.IsZero() {
+		t.Error("the node does not drain")
+	}
+	if _, err := os.ReadFile(path); err != nil { // ends the write
+		t.Error(err)
+	}
+	n.overrideWriter.writing.Lock()
+	defer n.overrideWriter.writing.Unlock()
+}
