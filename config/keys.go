@@ -57,12 +57,13 @@ type Config struct {
 }
 
 // Access is the stock filter `access`.
-// Allow or reject requests by the network of the client. On a `tcp` or `tls` listener, it resets connections.
+// Allow or reject requests by the client's network. On a `tcp` or `tls` listener, rejected connections are reset.
 type Access struct {
-	// Networks whose requests pass. If the list is not empty, clients in neither list get
-	// a 403.
+	// Networks whose requests are allowed. If this list is not empty, clients that are in neither `allow` nor `deny`
+	// get a 403.
 	Allow []string `key:"allow"`
-	// Networks whose requests get a 403. The longest matching prefix in both lists decides.
+	// Networks whose requests get a 403. If a client is in both `allow` and `deny`, the longest matching prefix
+	// decides.
 	Deny []string `key:"deny"`
 }
 
@@ -75,13 +76,13 @@ type BasicAuth struct {
 	// Name of the protected area, which browsers show in the password dialog.
 	// Default: restricted.
 	Realm string `key:"realm"`
-	// User names with hashes of their passwords, as `lbctl password` prints them. Beside bcrypt, lbd reads `$5$`, `$6$`,
-	// `$apr1$`, `$1$`, `{SHA}` and `{SSHA}`.
+	// User names and their password hashes, as `lbctl password` prints them. Besides bcrypt, lbd accepts `$5$`, `$6$`,
+	// `$apr1$`, `$1$`, `{SHA}` and `{SSHA}` hashes.
 	Users map[string]string `key:"users"`
 	// File with more users, one `name:hash` per line, as `htpasswd` writes it.
 	File string `key:"file"`
-	// Request header that carries the user name to the backend. Clients cannot set it on
-	// any route. Default: none.
+	// Request header that carries the user name to the backend. Clients cannot set this header on any route. Default:
+	// none.
 	Header string `key:"header"`
 }
 
@@ -91,12 +92,12 @@ func (BasicAuth) FilterName() string { return "basic_auth" }
 // Body is the stock filter `body`.
 // Limit the size of request bodies, and read them before a backend is selected.
 type Body struct {
-	// Largest body of a request; a longer one gets a 413. WebSockets and calls to `grpc` pools have no limit.
-	// Default: no limit.
+	// Maximum size of a request body. A larger request gets a 413. The limit does not apply to WebSockets or to calls
+	// to `grpc` pools. Default: no limit.
 	// From 1B to 1TiB.
 	Max setting.Bytes `key:"max"`
-	// Bytes of a body that are read before a backend is selected, so that slow uploads occupy none. They stay in
-	// memory, and the rest is streamed. Default: none.
+	// How much of a request body lbd reads before it selects a backend, so that slow uploads do not occupy a backend.
+	// These bytes are held in memory, and the rest is streamed. Default: no buffering.
 	// From 1B to 64MiB.
 	Buffer setting.Bytes `key:"buffer"`
 }
@@ -105,34 +106,35 @@ type Body struct {
 func (Body) FilterName() string { return "body" }
 
 // Cache is the stock filter `cache`.
-// Store responses and serve later requests with them (HTTP cache).
+// Store responses and reuse them for later requests (HTTP cache).
 type Cache struct {
-	// Lifetime of responses that state none. 0: of these, only responses with
-	// Cache-Control: public are stored. It applies neither to event streams nor to requests with
-	// cookies or credentials that are not in `key`.
+	// Lifetime of responses that do not state their own. If it is 0, such a response is stored only if it has
+	// `Cache-Control: public`. This lifetime does not apply to event streams, or to requests with cookies or
+	// credentials that are not in `key`.
 	// From 0s to 720h.
 	TTL time.Duration `key:"ttl"`
-	// Derive a missing lifetime from Last-Modified: a tenth of the time since then, at most a day.
+	// If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at
+	// most a day.
 	Heuristic bool `key:"heuristic"`
-	// Use of stale responses, unless a response has its own directives for it. It does not apply to
-	// responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
+	// When the cache may serve stale responses. A response's own directives for this take precedence. These settings
+	// do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
 	Stale CacheStale `key:"stale"`
-	// Maximum size of a stored response. Of one larger than an eighth of the cache, only the parts
-	// are stored that clients request by ranges.
+	// Maximum size of a stored response. If a response is larger than an eighth of the cache, lbd stores only the
+	// parts that clients ask for in range requests.
 	// From 1KiB to 1TiB. Default: 1GiB.
 	MaxObject setting.Bytes `key:"max_object"`
-	// Parts of requests that select the response, besides scheme, host, path and query.
+	// Parts of a request that make up the cache key, in addition to the scheme, host, path and query.
 	Key CacheKey `key:"key"`
-	// Treatment of the cookies that are not in `key`. With `drop`, backends do not get them with GET and HEAD, so `ttl`
-	// applies to these requests too, and their responses cannot replace these cookies. Other methods and WebSockets keep them.
-	// Exempt users who are signed in with `unless`.
+	// What happens to cookies that are not in `key`. With `drop`, lbd removes them from GET and HEAD requests to the
+	// backend. `ttl` then applies to these requests too, and their responses cannot replace the dropped cookies. Other
+	// methods and WebSockets keep their cookies. Use `unless` to exempt logged-in users.
 	// Values: keep, drop. Default: keep.
 	Cookies string `key:"cookies"`
-	// Add the response header Cache-Status (RFC 9211), which shows the decision of the cache.
+	// Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request.
 	// Default: true.
 	Status *bool `key:"status"`
-	// Clients that can get a new response with Cache-Control: no-cache. `trusted` selects the
-	// networks in `trusted`.
+	// Clients that may force a fresh response by sending `Cache-Control: no-cache`. The value `trusted` means the
+	// networks that the `trusted` setting lists.
 	// Values: off, trusted, all. Default: off.
 	Reload string `key:"reload"`
 }
@@ -143,14 +145,14 @@ func (Cache) FilterName() string { return "cache" }
 // Compress is the stock filter `compress`.
 // Compress responses for clients that accept it.
 type Compress struct {
-	// Encodings in order of preference, if the client accepts several equally.
+	// Encodings to offer, in order of preference. The order decides if the client accepts several equally.
 	// Values: zstd, br, gzip. Default: zstd,br,gzip.
 	Encodings []string `key:"encodings"`
-	// Minimum size of a response. Smaller ones are not compressed.
+	// Minimum response size. Smaller responses are not compressed.
 	// From 0B to 1GiB. Default: 1KiB.
 	Min *setting.Bytes `key:"min"`
-	// Media types of the responses, such as `text/*`. Default: text, JSON, JavaScript,
-	// XML, SVG, Wasm and uncompressed fonts.
+	// Media types to compress, such as `text/*`. Default: text, JSON, JavaScript, XML, SVG, Wasm and uncompressed
+	// fonts.
 	Types []string `key:"types"`
 }
 
@@ -158,22 +160,21 @@ type Compress struct {
 func (Compress) FilterName() string { return "compress" }
 
 // CORS is the stock filter `cors`.
-// Allow pages of other origins to send requests (CORS), and answer preflight requests.
+// Allow pages from other origins to send requests (CORS), and answer preflight requests.
 type CORS struct {
-	// Origins whose pages can read responses: `https://shop.example`,
-	// `https://*.shop.example` or `*`.
+	// Origins whose pages may read responses, such as `https://shop.example`, `https://*.shop.example` or `*`.
 	// Required.
 	Origins []string `key:"origins"`
-	// Request methods that these pages can use.
+	// Request methods that pages from the allowed origins may use.
 	// Default: GET,HEAD,POST.
 	Methods []string `key:"methods"`
-	// Request headers that these pages can set, besides those that every page can.
+	// Request headers that pages from the allowed origins may set, in addition to those that CORS always permits.
 	Headers []string `key:"headers"`
-	// Response headers that these pages can read, besides those that every page can.
+	// Response headers that pages from the allowed origins may read, in addition to those that CORS always exposes.
 	Expose []string `key:"expose"`
 	// Allow requests with cookies and other credentials.
 	Credentials bool `key:"credentials"`
-	// Time for which browsers cache the response to a preflight request.
+	// How long browsers may cache the response to a preflight request.
 	// From 0s to 24h. Default: 10m.
 	MaxAge *time.Duration `key:"max_age"`
 }
@@ -182,15 +183,15 @@ type CORS struct {
 func (CORS) FilterName() string { return "cors" }
 
 // ErrorPage is the stock filter `error_page`.
-// Send a page of your own instead of the proxy's text for errors.
+// Send your own error page instead of the proxy's error text.
 type ErrorPage struct {
-	// File with the page. Its name ends in .html, .json, .txt or .xml. A changed file applies at once.
+	// File with the page. Its name must end in .html, .json, .txt or .xml. Changes to the file take effect at once.
 	// Required.
 	File string `key:"file"`
-	// Statuses of the responses that get the page.
+	// Response statuses for which the page is sent.
 	// Default: 500-599.
 	Status string `key:"status"`
-	// Also replace the responses of backends that have such a status, except for gRPC.
+	// Also replace backend responses that have one of these statuses, except for gRPC responses.
 	Backends bool `key:"backends"`
 }
 
@@ -198,27 +199,28 @@ type ErrorPage struct {
 func (ErrorPage) FilterName() string { return "error_page" }
 
 // ForwardAuth is the stock filter `forward_auth`.
-// Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed.
+// Ask a single sign-on (SSO) gateway, such as oauth2-proxy or Authelia, whether a request is allowed.
 type ForwardAuth struct {
-	// Pool of the gateway.
+	// Pool that contains the gateway.
 	// Required.
 	Pool string `key:"pool"`
-	// Path of the gateway that verifies requests. With a status of 2xx the request continues. Any
-	// other response is sent to the client. It can have a query and placeholders: `/auth?scope={header.x-scope}`.
+	// Path at which the gateway verifies requests. It may contain a query and placeholders, as in
+	// `/auth?scope={header.x-scope}`. If the gateway responds with 2xx, the request continues. Any other response is
+	// sent to the client.
 	// Required.
 	Path string `key:"path"`
-	// Headers that only the gateway gets, such as `x-original-url: "{url}"`. They replace the client's headers of the same
-	// name. A value can have placeholders; if it is empty then, the header is removed.
+	// Headers that are sent only to the gateway, such as `x-original-url: "{url}"`. They replace the client's headers
+	// of the same name. A value may contain placeholders. If it expands to an empty string, the header is removed.
 	Headers map[string]string `key:"headers"`
-	// Page to which a client is redirected (302) if the gateway responds with 401. It is a path or a URL, such as
-	// `/oauth2/start?rd={url}`, and can have the placeholders of `redirect`. Default: the client gets the 401.
+	// Page to which the client is redirected (302) if the gateway responds with 401. It is a path or a URL, such as
+	// `/oauth2/start?rd={url}`, and may contain the same placeholders as `redirect`. Default: the client gets the 401.
 	SignIn string `key:"sign_in"`
-	// Response headers of the gateway that the request gets, such as the name of the user. Clients
-	// cannot set them on any route. With `authorization`, the gateway gets the
-	// client's value and the backend the gateway's.
+	// Headers to copy from the gateway's response into the request, such as one with the user name. Clients cannot set
+	// these headers on any route. If you list `authorization`, the gateway receives the client's value, and the
+	// backend receives the gateway's value.
 	Copy []string `key:"copy"`
-	// Time for which a 2xx also applies to equal requests. They have the same method, URL, client
-	// address and headers, except for those of tracing. Default: no caching.
+	// How long lbd reuses a 2xx from the gateway for identical requests. Requests are identical if they have the same
+	// method, URL, client address and headers, apart from tracing headers. Default: no caching.
 	// From 0s to 1h.
 	Cache time.Duration `key:"cache"`
 }
@@ -227,7 +229,7 @@ type ForwardAuth struct {
 func (ForwardAuth) FilterName() string { return "forward_auth" }
 
 // GRPCWeb is the stock filter `grpc_web`.
-// Translate gRPC-Web requests of browsers to gRPC.
+// Translate gRPC-Web requests from browsers to gRPC.
 type GRPCWeb struct {
 }
 
@@ -235,7 +237,7 @@ type GRPCWeb struct {
 func (GRPCWeb) FilterName() string { return "grpc_web" }
 
 // Headers is the stock filter `headers`.
-// Remove, edit, set and add headers of requests and responses.
+// Remove, edit, set and add request and response headers.
 type Headers struct {
 	// Changes to the request that the backend receives.
 	Request RequestEdits `key:"request"`
@@ -249,25 +251,25 @@ func (Headers) FilterName() string { return "headers" }
 // JWT is the stock filter `jwt`.
 // Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway.
 type JWT struct {
-	// Issuer of the tokens, exactly as in their claim `iss`.
+	// Issuer of the tokens, exactly as it appears in their `iss` claim.
 	// Required.
 	Issuer string `key:"issuer"`
-	// Names of this API at the issuer. The claim `aud` of a token must have one of them.
+	// Names under which the issuer knows this API. A token's `aud` claim must contain one of them.
 	// Required.
 	Audience []string `key:"audience"`
-	// Public keys of the issuer (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL
-	// again after 5 minutes, and at most once a minute for tokens with an unknown key. If that
-	// fails, it keeps the last keys.
+	// The issuer's public keys (JWKS): a file, or a URL that `pool` serves. lbd fetches the URL again after 5 minutes.
+	// A token with an unknown key also triggers a fetch, at most once every 3 s. If a fetch fails, lbd keeps the
+	// previous keys.
 	// Required.
 	Keys string `key:"keys"`
-	// Pool that serves the URL in `keys`. It needs `tls` if the URL begins with https.
+	// Pool that serves the URL in `keys`. The pool needs `tls` if the URL begins with https.
 	Pool string `key:"pool"`
-	// Request headers that the backend gets, each with a claim of the token. Clients cannot set them
-	// on any route. `realm_access.roles` names a nested claim. A list has commas
-	// between its elements, and an object is JSON. Commas in an element, control characters and outer
-	// spaces are percent-encoded.
+	// Claims to pass to the backend, as a map from request header name to claim name. Clients cannot set these headers
+	// on any route. A dotted name, such as `realm_access.roles`, selects a nested claim. A list is sent with commas
+	// between its elements, and an object is sent as JSON. Commas within an element, control characters, and leading
+	// and trailing spaces are percent-encoded.
 	Claims map[string]string `key:"claims"`
-	// Tolerated difference between the clocks of this node and of the issuer.
+	// Tolerated difference between this node's clock and the issuer's clock.
 	// From 0s to 5m. Default: 30s.
 	Leeway *time.Duration `key:"leeway"`
 }
@@ -276,12 +278,12 @@ type JWT struct {
 func (JWT) FilterName() string { return "jwt" }
 
 // Mirror is the stock filter `mirror`.
-// Send copies of requests to another pool, except those with a body over 64 KiB.
+// Send copies of requests to another pool. Requests with a body over 64 KiB are not copied.
 type Mirror struct {
 	// Pool that receives the copies. Its responses are discarded.
 	// Required.
 	Pool string `key:"pool"`
-	// Share of the requests that are copied.
+	// Share of the requests to copy.
 	// Default: 100%.
 	Share *setting.Share `key:"share"`
 }
@@ -290,37 +292,40 @@ type Mirror struct {
 func (Mirror) FilterName() string { return "mirror" }
 
 // RateLimit is the stock filter `rate_limit`.
-// Limit the rate and the number of concurrent requests. Requests above it get a 429.
+// Limit the request rate and the number of concurrent requests. Requests over a limit get a 429.
 type RateLimit struct {
 	// Average number of requests per second. Default: no limit.
 	PerSecond *float64 `key:"per_second"`
-	// Number of requests that can arrive at once within the rate. Default: the requests
-	// of one second.
+	// Number of requests that may arrive at once without exceeding the rate limit. Default: one second's worth of
+	// requests.
 	Burst int `key:"burst"`
-	// Longest delay of a request above rate and burst, which then continues at the rate. Only a request that would
-	// wait longer gets a 429.
+	// Maximum time for which lbd delays a request that exceeds `per_second` and `burst`. Delayed requests continue at
+	// the configured rate. Only a request that would have to wait longer gets a 429.
 	// From 0s to 1m.
 	Wait time.Duration `key:"wait"`
 	// Maximum number of concurrent requests. Default: no limit.
 	// From 1 to 1000000.
 	InFlight int `key:"in_flight"`
-	// Requests that share a limit. `client`: those of an IPv4 address or IPv6 network (`protect.ipv6_prefix`).
-	// `header:NAME`: those with the same value of a header. `route`: all of the route. A text with placeholders, such as
-	// `{query.key|client}`: those for which it is the same.
-	// Spaces, separators and the scheme of credentials do not count in a value. A request that repeats
-	// the header with another value gets a 400. All requests without a value share one limit; `when` can exempt them.
+	// Which requests share a limit. With `client`, each IPv4 address or IPv6 network (`protect.ipv6_prefix`) has its
+	// own limit. With `header:NAME`, each value of that header has its own limit. With `route`, all requests on the
+	// route share one. With a text that contains placeholders, such as `{query.key|client}`, each expanded value has
+	// its own limit. Spaces, separators and the authentication scheme are ignored when values are compared. A request
+	// that repeats the header with a different value gets a 400. All requests without a value share one limit; use
+	// `when` to exempt them.
 	// Default: client.
 	By string `key:"by"`
-	// Nodes that count together. `node`: each node has the limit. `cluster`: all nodes
-	// together. The node that owns a key counts its requests. If it does not answer, each
-	// node applies its share of the limit: after 5 ms to one request of a key, and after 200 ms more to all.
-	// The nodes connect to the port of `cluster.bind` plus one.
+	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
+	// applies to all nodes together: each key (see `by`) has an owner node, which counts its requests. If the owner
+	// does not answer within 5 ms, a node decides one request for that key by its own share of the limit. After
+	// another 200 ms it decides all of them that way. The nodes connect to each other on the port of `cluster.bind`
+	// plus one.
 	// Values: node, cluster. Default: node.
 	Over string `key:"over"`
-	// Name under which limits of any listeners and routes count together. They need the same `per_second`, `by` and
-	// `over`. Default: the filter has its own counts.
+	// Name of a shared limit. Filters with the same name count their requests together, on any listener or route. They
+	// must have the same `per_second`, `by` and `over`. Default: the filter counts on its own.
 	Name string `key:"name"`
-	// Reject and delay nothing, and report such requests in the access log and in `lbd_filter_events_total`.
+	// Do not reject or delay requests over the limit. Only report them, in the access log and in
+	// `lbd_filter_events_total`.
 	DryRun bool `key:"dry_run"`
 }
 
@@ -328,12 +333,12 @@ type RateLimit struct {
 func (RateLimit) FilterName() string { return "rate_limit" }
 
 // RequestID is the stock filter `request_id`.
-// Give each request an ID, which backends, clients and the access log see.
+// Give each request an ID, which is sent to the backend and the client, and appears in the access log.
 type RequestID struct {
-	// Header with the ID, in the request to the backend and in the response.
+	// Header that carries the ID, both in the request to the backend and in the response.
 	// Default: x-request-id.
 	Header string `key:"header"`
-	// Requests that keep the ID they arrive with. `trusted`: those from trusted proxies.
+	// Which requests keep the ID that they arrive with. With `trusted`, only requests from trusted proxies keep it.
 	// Values: trusted, always, never. Default: trusted.
 	Keep string `key:"keep"`
 }
@@ -344,19 +349,19 @@ func (RequestID) FilterName() string { return "request_id" }
 // Rewrite is the stock filter `rewrite`.
 // Change the path, the query and the Host header that the backend receives.
 type Rewrite struct {
-	// Path prefix to replace by `to`. It ends at a slash: `/api` does not match /apix.
+	// Path prefix to replace with `to`. It matches only whole path segments: `/api` does not match /apix.
 	Prefix string `key:"prefix"`
-	// Regular expression (RE2); each match in the path is replaced by `to`.
+	// Regular expression (RE2). Each match in the path is replaced by `to`.
 	Regex string `key:"regex"`
-	// Replacement for the part of the path that matches. After `regex`, `$1` is the text
-	// of the first group. Without `prefix` and `regex` it replaces the whole path. It can have placeholders.
-	// A part after `?` replaces the query; `{query}` in it is that of the client.
+	// Text that replaces the matching part of the path, or the whole path if neither `prefix` nor `regex` is set. It
+	// may contain placeholders. With `regex`, `$1` stands for the first capture group. Anything after a `?` replaces
+	// the query, and `{query}` there stands for the client's original query.
 	To string `key:"to"`
-	// Changes to the parameters of the query. They follow `to`, and also apply if the path does not match.
+	// Changes to the query parameters. They are applied after `to`, and also if the path does not match.
 	Query QueryEdits `key:"query"`
-	// Host header that the backend receives. It can have placeholders. Default: unchanged.
+	// Host header that the backend receives. It may contain placeholders. Default: unchanged.
 	Host string `key:"host"`
-	// Leave the URLs in responses unchanged, because the backend writes them as clients see them. By
+	// Leave the URLs in responses unchanged. Set this if the backend already writes URLs as clients see them. By
 	// default, lbd reverses the rewrite in `Location`, `Content-Location`, `Refresh` and `Link`.
 	KeepURLs bool `key:"keep_urls"`
 }
@@ -856,52 +861,54 @@ type Service struct {
 
 // CacheStale has the settings of Cache.Stale.
 type CacheStale struct {
-	// Time after the lifetime in which the stale response is served while the cache gets a new one.
+	// How long after its expiry a response is still served while the cache fetches a new one.
 	// From 0s to 720h.
 	Revalidate time.Duration `key:"revalidate"`
-	// Time after the lifetime in which the stale response is served if the backend fails.
+	// How long after its expiry a response is still served if the backend fails.
 	// From 0s to 720h. Default: 10m.
 	Error *time.Duration `key:"error"`
 }
 
 // CacheKey selects the parts of a request that identify a stored response.
 type CacheKey struct {
-	// Query parameters without influence on the response, such as `utm_*`. The cache removes them
-	// from its requests to the backend.
+	// Query parameters that do not affect the response, such as `utm_*`. The cache leaves them out of the key, and
+	// removes them from its requests to the backend.
 	Without []string `key:"without"`
-	// Request headers whose values select the response.
+	// Request headers whose values are part of the cache key.
 	Header []string `key:"header"`
-	// Cookies whose values select the response.
+	// Cookies whose values are part of the cache key.
 	Cookie []string `key:"cookie"`
 }
 
 // RequestEdits has the settings of Headers.Request.
 type RequestEdits struct {
-	// Names of headers to remove; `*` stands for any text, as in `x-b3-*`. Removal comes first.
+	// Names of headers to remove. `*` matches any text, as in `x-b3-*`. Headers are removed before the other changes
+	// apply.
 	Remove []string `key:"remove"`
-	// Replacements in the values of headers, one or a list for each name. Each line of a header, such as each
-	// `Set-Cookie`, is edited by itself, and is removed if it becomes empty.
+	// Search-and-replace rules for header values: one rule or a list of rules for each header name. Each header line,
+	// such as each `Set-Cookie`, is edited separately, and is removed if it becomes empty.
 	Replace map[string][]Replacement `key:"replace"`
-	// Headers to set. They replace headers of the same name. A value can have placeholders, such as `{client}`; if it
-	// is empty then, the header is removed.
+	// Headers to set. They replace existing headers of the same name. A value may contain placeholders, such as
+	// `{client}`. If it expands to an empty string, the header is removed.
 	Set map[string]string `key:"set"`
-	// Headers to add. Headers of the same name stay. A value can have placeholders.
+	// Headers to add. Existing headers of the same name are kept. A value may contain placeholders.
 	Add map[string]string `key:"add"`
 }
 
 // ResponseEdits has the settings of Headers.Response.
 type ResponseEdits struct {
-	// Names of headers to remove; `*` stands for any text, as in `x-b3-*`. Removal comes first.
+	// Names of headers to remove. `*` matches any text, as in `x-b3-*`. Headers are removed before the other changes
+	// apply.
 	Remove []string `key:"remove"`
-	// Replacements in the values of headers, one or a list for each name. Each line of a header, such as each
-	// `Set-Cookie`, is edited by itself, and is removed if it becomes empty.
+	// Search-and-replace rules for header values: one rule or a list of rules for each header name. Each header line,
+	// such as each `Set-Cookie`, is edited separately, and is removed if it becomes empty.
 	Replace map[string][]Replacement `key:"replace"`
-	// Headers to set. They replace headers of the same name. A value can have placeholders, such as `{client}`; if it
-	// is empty then, the header is removed.
+	// Headers to set. They replace existing headers of the same name. A value may contain placeholders, such as
+	// `{client}`. If it expands to an empty string, the header is removed.
 	Set map[string]string `key:"set"`
-	// Headers to add. Headers of the same name stay. A value can have placeholders.
+	// Headers to add. Existing headers of the same name are kept. A value may contain placeholders.
 	Add map[string]string `key:"add"`
-	// Statuses of the responses that are changed, such as `200-399`. Default: all.
+	// Response statuses to which the changes apply, such as `200-399`. Default: all.
 	Status string `key:"status"`
 }
 
@@ -909,8 +916,8 @@ type ResponseEdits struct {
 type QueryEdits struct {
 	// Names of parameters to remove.
 	Remove []string `key:"remove"`
-	// Parameters to set, without escapes. They replace parameters of the same name. A value can have placeholders; if it
-	// is empty then, the parameter is removed.
+	// Parameters to set, written without percent-encoding. They replace existing parameters of the same name. A value
+	// may contain placeholders. If it expands to an empty string, the parameter is removed.
 	Set map[string]string `key:"set"`
 }
 
@@ -1468,10 +1475,10 @@ type Discovery struct {
 
 // Replacement has the settings of RequestEdits.Replace.
 type Replacement struct {
-	// Regular expression (RE2); each match in the value is replaced by `to`.
+	// Regular expression (RE2). Each match in the header value is replaced by `to`.
 	// Required.
 	Regex string `key:"regex"`
-	// Replacement for each match, in which `$1` is the text of the first group. It has no placeholders.
+	// Text that replaces each match. `$1` stands for the first capture group. Placeholders are not expanded.
 	// Required.
 	To string `key:"to" zero:"keep"`
 }

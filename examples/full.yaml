@@ -239,104 +239,104 @@ routes: # Rules that assign HTTP requests to pools
           query: { probe: "1" } # Query parameters, with values as in `header`
           cookie: { probe: "~^(1|yes)$" } # Cookies, with values as in `header`
     filters: # Filters, applied to requests in this order and to responses in reverse order
-      - request_id: # Give each request an ID, which backends, clients and the access log see
-          header: x-request-id # Header with the ID, in the request to the backend and in the response
-          keep: trusted # Requests that keep the ID they arrive with: trusted, always or never
-      - error_page: # Send a page of your own instead of the proxy's text for errors
+      - request_id: # Give each request an ID, which is sent to the backend and the client, and appears in the access log
+          header: x-request-id # Header that carries the ID, both in the request to the backend and in the response
+          keep: trusted # Which requests keep the ID that they arrive with: trusted, always or never
+      - error_page: # Send your own error page instead of the proxy's error text
           file: /etc/lbd/sorry.html # File with the page
-          status: 500-599 # Statuses of the responses that get the page
-          backends: false # Also replace the responses of backends that have such a status, except for gRPC
-      - access: # Allow or reject requests by the network of the client
-          allow: ["10.0.0.0/8"] # Networks whose requests pass
+          status: 500-599 # Response statuses for which the page is sent
+          backends: false # Also replace backend responses that have one of these statuses, except for gRPC responses
+      - access: # Allow or reject requests by the client's network
+          allow: ["10.0.0.0/8"] # Networks whose requests are allowed
           deny: ["10.6.0.0/16"] # Networks whose requests get a 403
-      - rate_limit: # Limit the rate and the number of concurrent requests
+      - rate_limit: # Limit the request rate and the number of concurrent requests
           per_second: 50 # Average number of requests per second
-          burst: 100 # Number of requests that can arrive at once within the rate
-          wait: 2s # Longest delay of a request above rate and burst, which then continues at the rate
+          burst: 100 # Number of requests that may arrive at once without exceeding the rate limit
+          wait: 2s # Maximum time for which lbd delays a request that exceeds `per_second` and `burst`
           in_flight: 20 # Maximum number of concurrent requests
-          by: client # Requests that share a limit
-          over: node # Nodes that count together: node or cluster
-          name: api # Name under which limits of any listeners and routes count together
-          dry_run: false # Reject and delay nothing, and report such requests in the access log and in `lbd_filter_events_total`
+          by: client # Which requests share a limit
+          over: node # Where requests are counted: node or cluster
+          name: api # Name of a shared limit
+          dry_run: false # Do not reject or delay requests over the limit
         when: { method: [POST, PUT] } # Apply the filter beside this key only to requests that match
         unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter beside this key for requests that match
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
-          users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names with hashes of their passwords, as `lbctl password` prints them
+          users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names and their password hashes, as `lbctl password` prints them
           file: /etc/lbd/shop.htpasswd # File with more users, one `name:hash` per line, as `htpasswd` writes it
           header: x-user # Request header that carries the user name to the backend
-      - forward_auth: # Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed
-          pool: sso # Pool of the gateway
-          path: / # Path of the gateway that verifies requests
-          headers: { x-original-url: "{url}" } # Headers that only the gateway gets, such as `x-original-url: "{url}"`
-          sign_in: "/oauth2/start?rd={url}" # Page to which a client is redirected (302) if the gateway responds with 401
-          copy: [x-auth-request-email] # Response headers of the gateway that the request gets, such as the name of the user
-          cache: 10s # Time for which a 2xx also applies to equal requests
+      - forward_auth: # Ask a single sign-on (SSO) gateway, such as oauth2-proxy or Authelia, whether a request is allowed
+          pool: sso # Pool that contains the gateway
+          path: / # Path at which the gateway verifies requests
+          headers: { x-original-url: "{url}" } # Headers that are sent only to the gateway, such as `x-original-url: "{url}"`
+          sign_in: "/oauth2/start?rd={url}" # Page to which the client is redirected (302) if the gateway responds with 401
+          copy: [x-auth-request-email] # Headers to copy from the gateway's response into the request, such as one with the user name
+          cache: 10s # How long lbd reuses a 2xx from the gateway for identical requests
       - jwt: # Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway
-          issuer: "https://id.example" # Issuer of the tokens, exactly as in their claim `iss`
-          audience: api # Names of this API at the issuer
-          keys: "https://id.example/jwks.json" # Public keys of the issuer (JWKS): a file, or a URL that `pool` serves
+          issuer: "https://id.example" # Issuer of the tokens, exactly as it appears in their `iss` claim
+          audience: api # Names under which the issuer knows this API
+          keys: "https://id.example/jwks.json" # The issuer's public keys (JWKS): a file, or a URL that `pool` serves
           pool: id # Pool that serves the URL in `keys`
-          claims: { x-user: sub } # Request headers that the backend gets, each with a claim of the token
-          leeway: 30s # Tolerated difference between the clocks of this node and of the issuer
-      - cors: # Allow pages of other origins to send requests (CORS), and answer preflight requests
-          origins: ["https://shop.example"] # Origins whose pages can read responses: `https://shop.example`, `https://*.shop.example` or `*`
-          methods: [GET, POST] # Request methods that these pages can use
-          headers: [x-cart] # Request headers that these pages can set, besides those that every page can
-          expose: [x-request-id] # Response headers that these pages can read, besides those that every page can
+          claims: { x-user: sub } # Claims to pass to the backend, as a map from request header name to claim name
+          leeway: 30s # Tolerated difference between this node's clock and the issuer's clock
+      - cors: # Allow pages from other origins to send requests (CORS), and answer preflight requests
+          origins: ["https://shop.example"] # Origins whose pages may read responses, such as `https://shop.example`, `https://*.shop.example` or `*`
+          methods: [GET, POST] # Request methods that pages from the allowed origins may use
+          headers: [x-cart] # Request headers that pages from the allowed origins may set, in addition to those that CORS always permits
+          expose: [x-request-id] # Response headers that pages from the allowed origins may read, in addition to those that CORS always exposes
           credentials: true # Allow requests with cookies and other credentials
-          max_age: 10m # Time for which browsers cache the response to a preflight request
+          max_age: 10m # How long browsers may cache the response to a preflight request
       - body: # Limit the size of request bodies, and read them before a backend is selected
-          max: 50MiB # Largest body of a request; a longer one gets a 413
-          buffer: 1MiB # Bytes of a body that are read before a backend is selected, so that slow uploads occupy none
-      - grpc_web: # Translate gRPC-Web requests of browsers to gRPC
-      - cache: # Store responses and serve later requests with them (HTTP cache)
-          ttl: 10m # Lifetime of responses that state none
-          heuristic: false # Derive a missing lifetime from Last-Modified: a tenth of the time since then, at most a day
-          stale: # Use of stale responses, unless a response has its own directives for it
-            revalidate: 30s # Time after the lifetime in which the stale response is served while the cache gets a new one
-            error: 1h # Time after the lifetime in which the stale response is served if the backend fails
+          max: 50MiB # Maximum size of a request body
+          buffer: 1MiB # How much of a request body lbd reads before it selects a backend, so that slow uploads do not occupy a backend
+      - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
+      - cache: # Store responses and reuse them for later requests (HTTP cache)
+          ttl: 10m # Lifetime of responses that do not state their own
+          heuristic: false # If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at most a day
+          stale: # When the cache may serve stale responses
+            revalidate: 30s # How long after its expiry a response is still served while the cache fetches a new one
+            error: 1h # How long after its expiry a response is still served if the backend fails
           max_object: 1GiB # Maximum size of a stored response
-          key: # Parts of requests that select the response, besides scheme, host, path and query
-            without: ["utm_*", fbclid] # Query parameters without influence on the response, such as `utm_*`
-            header: [x-country] # Request headers whose values select the response
-            cookie: [currency] # Cookies whose values select the response
-          cookies: keep # Treatment of the cookies that are not in `key`: keep or drop
-          status: true # Add the response header Cache-Status (RFC 9211), which shows the decision of the cache
-          reload: off # Clients that can get a new response with Cache-Control: no-cache: off, trusted or all
+          key: # Parts of a request that make up the cache key, in addition to the scheme, host, path and query
+            without: ["utm_*", fbclid] # Query parameters that do not affect the response, such as `utm_*`
+            header: [x-country] # Request headers whose values are part of the cache key
+            cookie: [currency] # Cookies whose values are part of the cache key
+          cookies: keep # What happens to cookies that are not in `key`: keep or drop
+          status: true # Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request
+          reload: off # Clients that may force a fresh response by sending `Cache-Control: no-cache`: off, trusted or all
       - compress: # Compress responses for clients that accept it
-          encodings: [zstd, br, gzip] # Encodings in order of preference, if the client accepts several equally
-          min: 1KiB # Minimum size of a response
-          types: ["text/*", application/json] # Media types of the responses, such as `text/*`
-      - headers: # Remove, edit, set and add headers of requests and responses
+          encodings: [zstd, br, gzip] # Encodings to offer, in order of preference
+          min: 1KiB # Minimum response size
+          types: ["text/*", application/json] # Media types to compress, such as `text/*`
+      - headers: # Remove, edit, set and add request and response headers
           request: # Changes to the request that the backend receives
-            remove: [x-debug] # Names of headers to remove; `*` stands for any text, as in `x-b3-*`
-            replace: # Replacements in the values of headers, one or a list for each name
+            remove: [x-debug] # Names of headers to remove
+            replace: # Search-and-replace rules for header values: one rule or a list of rules for each header name
               origin:
-                - regex: "^https:" # Regular expression (RE2); each match in the value is replaced by `to`
-                  to: "http:" # Replacement for each match, in which `$1` is the text of the first group
+                - regex: "^https:" # Regular expression (RE2)
+                  to: "http:" # Text that replaces each match
             set: { x-edge: "1" } # Headers to set
             add: { x-feature: cart } # Headers to add
           response: # Changes to the response that the client receives
-            status: 200-399 # Statuses of the responses that are changed, such as `200-399`
-            remove: [server] # Names of headers to remove; `*` stands for any text, as in `x-b3-*`
-            replace: # Replacements in the values of headers, one or a list for each name
+            status: 200-399 # Response statuses to which the changes apply, such as `200-399`
+            remove: [server] # Names of headers to remove
+            replace: # Search-and-replace rules for header values: one rule or a list of rules for each header name
               set-cookie:
-                - regex: "^(session=.*)" # Regular expression (RE2); each match in the value is replaced by `to`
-                  to: "$1; Secure" # Replacement for each match, in which `$1` is the text of the first group
+                - regex: "^(session=.*)" # Regular expression (RE2)
+                  to: "$1; Secure" # Text that replaces each match
             set: { x-frame-options: DENY } # Headers to set
             add: { link: "</app.css>; rel=preload" } # Headers to add
       - rewrite: # Change the path, the query and the Host header that the backend receives
-          prefix: /api # Path prefix to replace by `to`
-          to: /v2 # Replacement for the part of the path that matches
-          query: # Changes to the parameters of the query
+          prefix: /api # Path prefix to replace with `to`
+          to: /v2 # Text that replaces the matching part of the path, or the whole path if neither `prefix` nor `regex` is set
+          query: # Changes to the query parameters
             remove: [debug] # Names of parameters to remove
-            set: { site: shop } # Parameters to set, without escapes
+            set: { site: shop } # Parameters to set, written without percent-encoding
           host: origin.example # Host header that the backend receives
-          keep_urls: true # Leave the URLs in responses unchanged, because the backend writes them as clients see them
-      - mirror: # Send copies of requests to another pool, except those with a body over 64 KiB
+          keep_urls: true # Leave the URLs in responses unchanged
+      - mirror: # Send copies of requests to another pool
           pool: shop-canary # Pool that receives the copies
-          share: 10% # Share of the requests that are copied
+          share: 10% # Share of the requests to copy
     timeout: # Timeouts for requests
       request: 30s # Time from the end of the request until the response headers arrive, in the last attempt
       attempt: 10s # Time until the response headers arrive, in an attempt that can still be retried
@@ -353,7 +353,7 @@ routes: # Rules that assign HTTP requests to pools
   - match: { host: shop.example, path: /user }
     filters:
       - rewrite:
-          regex: "^/user/([0-9]+)$" # Regular expression (RE2); each match in the path is replaced by `to`
+          regex: "^/user/([0-9]+)$" # Regular expression (RE2)
           to: /users/$1/profile
     pool: shop
   - match: { host: shop.example, path: /cart }
