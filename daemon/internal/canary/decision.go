@@ -14,23 +14,26 @@ import (
 // Decision is the state of a canary that all nodes share.
 type Decision struct {
 	Version
-	State  api.CanaryState `json:"state"`
-	Step   float64         `json:"step,omitempty"` // share of the last step, 0 to 1; 0: that of the split
-	Event  string          `json:"event"`          // kind of the event that reports the decision
-	Reason string          `json:"reason,omitempty"`
-	// Rollbacks identifies the last rollbacks that precede the decision, itself included, in ascending order.
+	State api.CanaryState `json:"state"`
+	// Step is the traffic share that the latest step set, from 0 to 1. 0 means that the share configured in the split
+	// applies.
+	Step   float64 `json:"step,omitempty"`
+	Event  string  `json:"event"` // kind of the event that reports the decision
+	Reason string  `json:"reason,omitempty"`
+	// Rollbacks lists the IDs of the latest rollbacks that this decision knows of, in ascending order. If the decision
+	// is itself a rollback, its own ID is included.
 	Rollbacks []int64 `json:"rollbacks,omitempty"`
 }
 
-// maxRollbacks bounds Decision.Rollbacks. A rollback in one part of a cluster is lost only if the other part has
-// this many later ones, and a restart after them.
+// maxRollbacks bounds Decision.Rollbacks. When a cluster is partitioned, a rollback on one side is lost only if the
+// other side makes this many later rollbacks and then restarts the canary.
 const maxRollbacks = 16
 
 // Version identifies a period in which the pools are compared. Each decision begins one.
 type Version struct {
 	Run      uint64 `json:"run,omitempty"`      // number of restarts
-	Commands uint64 `json:"commands,omitempty"` // of operators in this run
-	Periods  uint64 `json:"periods,omitempty"`  // that have ended in this run
+	Commands uint64 `json:"commands,omitempty"` // number of operator commands in this run
+	Periods  uint64 `json:"periods,omitempty"`  // number of completed periods in this run
 }
 
 // eventFailed reports a rollback that no operator requested.
@@ -40,8 +43,9 @@ func start(run uint64, rollbacks []int64) Decision {
 	return Decision{Version: Version{Run: run}, State: api.CanaryRunning, Event: "canary.start", Rollbacks: rollbacks}
 }
 
-// merge returns the decision of a node that has received d and o. A rollback wins over every decision that it
-// does not precede, whatever their numbers. So does a restart or promotion that follows the rollback.
+// merge returns the decision that a node holds after it has received both d and o. A rollback wins over every decision
+// that was made without knowing of it, whatever their versions. A restart or promotion that was made after the rollback
+// wins over those decisions too.
 func (d Decision) merge(o Decision) Decision {
 	all := lastRollbacks(slices.Concat(d.Rollbacks, o.Rollbacks))
 	dHasAll, oHasAll := slices.Equal(d.Rollbacks, all), slices.Equal(o.Rollbacks, all)
@@ -131,7 +135,8 @@ func (d Decision) failed(reason string, now time.Time) Decision {
 	return d.rolledBack(now)
 }
 
-// commanded returns the decision after an action of lb.CanaryCommand. Errors: ErrAction, ErrEnded.
+// commanded returns the decision that results from the action of an api.CanaryCommand. It fails with ErrAction or
+// ErrEnded.
 func (d Decision) commanded(action, by string, now time.Time) (Decision, error) {
 	next := d
 	next.Commands++

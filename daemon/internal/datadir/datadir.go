@@ -38,7 +38,7 @@ const KeptGenerations = 50
 // WriteHint is the fix for an unwritable data_dir.
 const WriteHint = "free disk space, or give lbd write permission"
 
-// Owner is the place of the configuration's objects.
+// Owner says where the configuration's objects (listeners, routes, pools and services) are defined.
 type Owner string
 
 // The owners.
@@ -54,23 +54,24 @@ type Record struct {
 	By         string           `json:"by"`     // the requesting user
 	Action     string           `json:"action"` // reload, apply, adopt, rollback of 41@edge-1…
 	Owner      Owner            `json:"owner"`
-	File       string           `json:"file"`               // path of the configuration file
-	Settings   string           `json:"text"`               // complete text of the configuration file
-	Objects    string           `json:"objects"`            // text of the shared configuration, if it owns the objects
-	Files      string           `json:"files"`              // digest of the files that it names
-	Revision   state.Revision   `json:"revision,omitzero"`  // of the shared configuration
-	Released   uint64           `json:"released,omitempty"` // number of the revision at which the file took the objects back
-	Shared     string           `json:"shared,omitempty"`   // ID of the files of the shared configuration, see ReadShared
-	SharedData []byte           `json:"-"`                  // for Commit
+	File       string           `json:"file"`              // path of the configuration file
+	Settings   string           `json:"text"`              // complete text of the configuration file
+	Objects    string           `json:"objects"`           // text of the shared configuration, if it owns the objects
+	Files      string           `json:"files"`             // digest of the files that the configuration refers to
+	Revision   state.Revision   `json:"revision,omitzero"` // revision of the shared configuration
+	// Released is the revision number at which ownership of the objects returned to the configuration file.
+	Released   uint64 `json:"released,omitempty"`
+	Shared     string `json:"shared,omitempty"` // ID of the files of the shared configuration, see ReadShared
+	SharedData []byte `json:"-"`                // content of those files, which Commit saves separately
 }
 
 // Overrides are the operator overrides of this node.
 type Overrides struct {
 	// Backends are not in this file: package override saves them.
 	Backends map[lb.BackendID]state.Admin `json:"backends,omitempty"`
-	// DrainSince is the start of this node's drain; zero: it does not drain.
+	// DrainSince is when this node began to drain, or zero if it is not draining.
 	DrainSince time.Time `json:"drain_since,omitzero"`
-	// Listeners has the start of each listener's drain.
+	// Listeners maps the name of each drained listener to the time when its drain began.
 	Listeners map[string]time.Time `json:"listeners,omitempty"`
 }
 
@@ -128,8 +129,7 @@ func (s Dir) Point(g state.Generation, t *api.Trial) error {
 	return writeSealed(s.current(), pointer{g, t})
 }
 
-// prune removes the oldest generations beyond kept. The next commit repeats a failed
-// removal.
+// prune removes the oldest generations beyond KeptGenerations. If a removal fails, the next commit tries again.
 func (s Dir) prune(current state.Generation, t *api.Trial) {
 	all := s.List()
 	for _, g := range all[:max(0, len(all)-KeptGenerations)] {
@@ -186,8 +186,8 @@ func (s Dir) Last() (r Record, t *api.Trial, warnings []string, err error) {
 	return Record{}, nil, nil, err
 }
 
-// fresh reports whether no generation was ever committed: there is no record, or only that
-// of an interrupted first commit.
+// fresh reports whether no generation was ever committed. The history is then empty, or holds only the record of an
+// interrupted first commit.
 func (s Dir) fresh() bool {
 	all := s.List()
 	return len(all) == 0 || len(all) == 1 && all[0].Counter == 1
@@ -298,8 +298,8 @@ func (s Dir) Try() error {
 	return nil
 }
 
-// Load decodes a file of Save into v. A missing file leaves v unchanged. After any other error, it
-// returns a warning and the caller must discard v; a corrupt file is set aside.
+// Load decodes a file that Save wrote into v. A missing file leaves v unchanged. After any other error, Load returns a
+// warning and the caller must discard v. A corrupt file is set aside.
 func (s Dir) Load(name string, v any) (warning string) {
 	path := filepath.Join(s.Path, name)
 	if err := readSealed(path, v); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -13,10 +13,10 @@ import (
 	"path/filepath"
 )
 
-// A sealed file is one line with a checksum, then JSON. A rename after fsync replaces it,
-// so that it has either the old or the new content, and the checksum detects any other (a
-// damaged disk, an editor). Each file has one temporary name, so a crash leaves at most one
-// temporary file, which the next write replaces.
+// A sealed file consists of a checksum line followed by JSON. It is replaced by a rename after fsync, so it holds
+// either the old or the new content. The checksum detects any other content, for example from a damaged disk or an
+// editor. Each file always uses the same temporary name, so a crash leaves at most one temporary file, which the next
+// write replaces.
 const sealPrefix = "cirque-state " + format + " sha256:"
 
 // format is the version of all files in the data directory. A change that another build would misread raises it.
@@ -41,7 +41,7 @@ func (s Dir) CheckFormat() error {
 	return other
 }
 
-// maxSealed bounds the bytes of a read: a document has at most 16 MiB, and twice that as
+// maxSealed is the largest file that is read, in bytes. A shared configuration takes at most 16 MiB, and twice that as
 // JSON.
 const maxSealed = 64 << 20
 
@@ -148,7 +148,7 @@ func syncDir(dir string) error {
 	return nil
 }
 
-// readSealed reads a file of writeSealed. errCorrupt: it has another content.
+// readSealed decodes a file that writeSealed wrote. It returns errCorrupt if the checksum or the JSON is invalid.
 func readSealed(path string, v any) error {
 	text, err := ReadBounded(path, maxSealed)
 	if err != nil {

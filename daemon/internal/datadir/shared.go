@@ -15,12 +15,14 @@ import (
 
 func (s Dir) shared() string { return filepath.Join(s.Path, "files") }
 
-// ReadShared returns the SharedData of the record with this Shared. The caller verifies it.
+// ReadShared returns the Record.SharedData that was saved for the record whose Shared field is id. The caller verifies
+// the data.
 func (s Dir) ReadShared(id string) ([]byte, error) {
 	return ReadBounded(filepath.Join(s.shared(), id), 2*api.MaxSharedBytes)
 }
 
-// keepShared saves a set, or marks a saved one as the newest. It keeps enough sets for all generations of the history.
+// keepShared saves a set of shared files, or marks it as the newest if it is already saved. It keeps enough sets for
+// all generations in the history.
 func (s Dir) keepShared(id string, data []byte) error {
 	path, now := filepath.Join(s.shared(), id), time.Now()
 	if id == "" || os.Chtimes(path, now, now) == nil {
@@ -29,7 +31,7 @@ func (s Dir) keepShared(id string, data []byte) error {
 	if err := os.MkdirAll(s.shared(), 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", s.shared(), err)
 	}
-	entries, _ := os.ReadDir(s.shared()) // the next set repeats a failed removal
+	entries, _ := os.ReadDir(s.shared()) // if this fails, old sets are removed when the next set is saved
 	var all []fs.FileInfo
 	for _, e := range entries {
 		if info, err := e.Info(); err == nil {
@@ -51,7 +53,7 @@ func (s Dir) DiscardShared(id string) { setAside(filepath.Join(s.shared(), id)) 
 
 func (s Dir) lastGood() string { return filepath.Join(s.Path, "last-good-files") }
 
-// ReadLastGood returns the data of WriteLastGood. The caller verifies it.
+// ReadLastGood returns the data that WriteLastGood saved. The caller verifies it.
 func (s Dir) ReadLastGood() ([]byte, error) { return ReadBounded(s.lastGood(), 2*api.MaxSharedBytes) }
 
 // WriteLastGood saves the set of files that the node has read from its own disk. nil removes it.
@@ -67,10 +69,11 @@ func (s Dir) WriteLastGood(data []byte) error {
 
 func (s Dir) refused() string { return filepath.Join(s.Path, "rejected-reload") }
 
-// ReadRefused returns the data of WriteRefused. The caller verifies it.
+// ReadRefused returns the data that WriteRefused saved. The caller verifies it.
 func (s Dir) ReadRefused() ([]byte, error) { return ReadBounded(s.refused(), 1<<20) }
 
-// WriteRefused saves which text of the file a reload has refused, and why. nil removes it.
+// WriteRefused records which version of the configuration file a reload rejected, and why. If data is nil, it removes
+// the record.
 func (s Dir) WriteRefused(data []byte) error {
 	if data == nil {
 		return os.RemoveAll(s.refused())

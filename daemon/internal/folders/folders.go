@@ -25,14 +25,14 @@ import (
 
 // Grant is a directory that a worker may read, with all below it.
 type Grant struct {
-	Path   string `json:"path"` // without links
+	Path   string `json:"path"` // with symbolic links resolved
 	Device uint64 `json:"device"`
 	Inode  uint64 `json:"inode"`
 }
 
 func grantOf(dir string) Grant {
 	var st unix.Stat_t
-	_ = unix.Lstat(dir, &st) // without an inode, the grant is not current
+	_ = unix.Lstat(dir, &st) // on failure the inode is 0, so Current omits the grant
 	return Grant{dir, st.Dev, st.Ino}
 }
 
@@ -41,10 +41,11 @@ func Current(grants []Grant) []Grant {
 	return slices.DeleteFunc(slices.Clone(grants), func(g Grant) bool { return g.Inode == 0 || g != grantOf(g.Path) })
 }
 
-// Policy has the folders of a configuration, and the places that they must avoid. A nil Policy has no folders.
+// Policy lists the folders that a configuration serves, and the secrets that they must not expose. A nil Policy has no
+// folders.
 type Policy struct {
 	folders []*config.Folder  // one for each root
-	holds   map[string]string // for each directory above a secret, one such secret
+	holds   map[string]string // maps each directory that contains a secret to one such secret
 	secret  map[string]bool
 }
 
@@ -114,7 +115,7 @@ type Survey struct {
 	Problems []Problem
 
 	policy *Policy
-	roots  []string // of the usable folders, without links
+	roots  []string // paths of the usable folders, with symbolic links resolved
 }
 
 // Problem is a folder that workers cannot or must not serve.
@@ -125,7 +126,8 @@ type Problem struct {
 	IsSecret  bool
 }
 
-// Survey looks at the folders. as is the user of the workers, or nil for that of this process.
+// Survey inspects the folders with the permissions of as, the user that workers run as. If as is nil, it uses the user
+// of this process.
 func (p *Policy) Survey(as *privilege.User) Survey {
 	s := Survey{policy: p}
 	if p == nil {
@@ -169,7 +171,8 @@ func unreadable(f *config.Folder, as *privilege.User, err error) Problem {
 		Err: f.ErrorAt(fmt.Sprintf("%s cannot read the folder %s: %v", who, f.Root, err), fix)}
 }
 
-// deployDirectory returns the directory that has the last link in the path of a root, or else the parent of the root.
+// deployDirectory returns the directory that contains the last symbolic link in the path root. For example, it returns
+// /srv/app for /srv/app/current/public if current is a link. Without a link, it returns the parent of root.
 func deployDirectory(root string) string {
 	for dir := range upwards(root) {
 		if _, err := os.Readlink(dir); err == nil {

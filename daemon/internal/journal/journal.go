@@ -1,9 +1,9 @@
 // Package journal keeps secrets out of the log of lbd and its workers, and lets systemd filter that log by
 // priority. Each process sets up log/slog with it once.
 //
-// Two rules hold for every record. An error appears without values of the configuration (lb.Public), because more
-// people may read a log than the configuration. And when standard error is systemd's journal, each line begins
-// with its priority (sd-daemon(3)), so that `journalctl -p warning` finds it. Start at New.
+// Two rules hold for every record. Errors are logged without configuration values (see api.Public), because more people
+// may read the log than the configuration. And when standard error is systemd's journal, each line begins with its
+// priority (sd-daemon(3)), so that `journalctl -p warning` finds it. Start at New.
 package journal
 
 import (
@@ -31,8 +31,8 @@ func New(w *os.File, level slog.Leveler) *slog.Logger {
 	return slog.New(h)
 }
 
-// Print writes text outside of records, such as the last words of a process. Each of
-// its lines gets the priority of level.
+// Print writes plain text that is not a log record, such as the final output of a process. Each line gets the priority
+// that corresponds to level.
 func Print(w *os.File, level slog.Level, text string) {
 	for line := range strings.Lines(strings.TrimRight(text, "\n") + "\n") {
 		_, _ = io.WriteString(&writer{w, level}, line) // a log that cannot be written has no place to report it
@@ -47,10 +47,10 @@ func public(_ []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// levels are those with a priority of their own, highest first.
+// levels lists the log levels that map to distinct syslog priorities, highest first.
 var levels = [...]slog.Level{slog.LevelError, slog.LevelWarn, slog.LevelInfo, slog.LevelDebug}
 
-// priorities are those of syslog(3): err, warning, info, debug.
+// priorities maps log levels to the syslog(3) priorities err, warning, info and debug.
 var priorities = map[slog.Level]int{slog.LevelError: 3, slog.LevelWarn: 4, slog.LevelInfo: 6, slog.LevelDebug: 7}
 
 // handler has one text handler per level, because a writer does not learn the level of
@@ -100,9 +100,9 @@ func (w *writer) Write(line []byte) (int, error) {
 	return min(n, len(line)), err
 }
 
-// isJournal reports whether a file is the journal now. A worker writes to memory while
-// it starts, and to another stream after a restart of the unit, when JOURNAL_STREAM in its
-// environment (systemd.exec(5)) is out of date. So the address of the peer counts as well.
+// isJournal reports whether f is currently connected to the journal. JOURNAL_STREAM (systemd.exec(5)) alone cannot
+// tell: a worker writes to memory while it starts, and to a new stream after the unit restarts, which leaves the
+// variable out of date. So isJournal also checks the socket's peer address.
 func isJournal(f *os.File) bool {
 	raw, err := f.SyscallConn()
 	if err != nil {

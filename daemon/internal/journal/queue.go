@@ -14,12 +14,12 @@ const (
 	maxWait = 100 * time.Millisecond
 )
 
-// queue keeps a reader of the log that stalls from stopping the goroutines that log.
+// queue buffers log lines, so that a stalled log reader does not block the goroutines that log.
 type queue struct {
 	mu      sync.Mutex // guards the fields below
 	lines   []queuedLine
-	written chan struct{} // closed when all lines are written; nil: they are
-	since   time.Time     // at which written was made
+	written chan struct{} // closed once all lines are written; nil while none is pending
+	since   time.Time     // when the written channel was created
 	dropped int
 }
 

@@ -36,16 +36,18 @@ type Endpoint struct {
 // the sockets of a group in the order of slots, which the program of steering.go
 // depends on, so sockets are added and removed at the end.
 type Group struct {
-	Name    netip.AddrPort // as configured
-	Actual  netip.AddrPort // with the assigned port if the configured one is 0
-	FDs     []int          // by slot
-	Live    []bool         // the last state of the kernel's program; nil: its own hash
-	ByQueue bool           // the program selects the slots by receive queues
+	Name   netip.AddrPort // as configured
+	Actual netip.AddrPort // with the assigned port if the configured one is 0
+	FDs    []int          // by slot
+	// Live records which slots were live when Steer last succeeded. nil means that the kernel's own hash selects the
+	// slot.
+	Live    []bool
+	ByQueue bool // the attached program selects slots by receive queue
 
-	Congestion    string // algorithm of its connections; "" before SetCongestionControl
-	congestionKey string // that selected it
+	Congestion    string // congestion control algorithm; "" before SetCongestionControl
+	congestionKey string // the congestion_control value that selected Congestion
 
-	byQueue []unix.SockFilter // the last such program that Steer has tried
+	byQueue []unix.SockFilter // the last queueProgram that Steer tried to attach
 }
 
 // Open binds one socket per slot, without listening. The first one is bound without
@@ -89,7 +91,7 @@ func (g *Group) Grow(slots int) error {
 	return nil
 }
 
-// Listen starts to listen on the sockets from a slot on.
+// Listen calls listen(2) on the sockets of slot from and all later slots.
 func (g *Group) Listen(from int) error {
 	for _, fd := range g.FDs[from:] {
 		if err := unix.Listen(fd, Backlog); err != nil {
@@ -136,7 +138,7 @@ func disconnect(fd int) {
 	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&to)), unsafe.Sizeof(to)) // listen(2) reports a failure
 }
 
-// Shrink closes the sockets from a slot on, the last one first.
+// Shrink closes sockets, last first, until only the given number of slots remains.
 func (g *Group) Shrink(slots int) {
 	for len(g.FDs) > slots {
 		last := len(g.FDs) - 1
@@ -194,7 +196,7 @@ func prepareSocket(fd, family int, name Endpoint, reuse bool) error {
 	errs := []error{set(unix.SOL_IP, unix.IP_FREEBIND, 1)} // allows a VIP, which no interface has
 	if name.Datagrams {
 		enlargeBuffers(fd)
-	} else { // ignores old connections in TIME_WAIT; for UDP, it would share the port with other programs
+	} else { // SO_REUSEADDR ignores TIME_WAIT connections; with UDP it would share the port with other programs
 		errs = append(errs, set(unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
 	}
 	if reuse {

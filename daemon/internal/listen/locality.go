@@ -20,7 +20,7 @@ import (
 // Every slot gets the same share of the connections, and every process the same number of CPUs. Where the host
 // does not permit that, the result is empty, and the kernel decides. Start at ReadHost.
 
-// Host is the topology as far as this process may use it.
+// Host describes the CPUs and network interfaces that this process may use.
 type Host struct {
 	Nodes      [][]int // the permitted CPUs of each NUMA node that has some
 	Interfaces []Interface
@@ -29,26 +29,27 @@ type Host struct {
 // Interface is a network device that spreads new TCP connections evenly over several receive queues.
 type Interface struct {
 	Index  int
-	Queues []Queue // in the order of their nodes and CPUs, which is the order of the slots
+	Queues []Queue // sorted by NUMA node and CPU; slots are assigned in this order
 }
 
 // Queue is a receive queue.
 type Queue struct {
 	Number int
-	CPU    int // -1: unknown, or not permitted
-	Node   int // index in Host.Nodes; -1 like CPU
+	CPU    int // -1 if the CPU is unknown or this process may not use it
+	Node   int // index in Host.Nodes; -1 if CPU is -1
 }
 
 // ReadHost returns the topology of this host. It omits what it cannot read.
 func ReadHost() Host {
 	var set unix.CPUSet
-	if unix.SchedGetaffinity(0, &set) != nil { // not of the main thread, which may have started a worker and kept its CPUs
+	if unix.SchedGetaffinity(0, &set) != nil { // ask for this thread: the main thread may have kept the CPUs of a worker that it started
 		return Host{}
 	}
 	return read(os.DirFS("/sys"), set.IsSet, hashTable)
 }
 
-// read is Read for a sysfs. table returns the queue for each hash of an interface, or nil.
+// read implements ReadHost on the given sysfs. table returns an interface's table from hashes to receive queues, or
+// nil.
 func read(sys fs.FS, permitted func(cpu int) bool, table func(name string) []uint32) (h Host) {
 	for _, node := range parseList(text(sys, "devices/system/node/online")) {
 		cpus := parseList(text(sys, fmt.Sprintf("devices/system/node/node%d/cpulist", node)))
@@ -109,9 +110,11 @@ func (h Host) queues(sys fs.FS, dir string, numbers []uint32) (all []Queue) {
 	return all
 }
 
-// CPUs returns the CPUs of a worker process: whole nodes, in the order of the processes. It returns nil unless each
-// process gets an equal part. The receive queues must also be spread evenly over the nodes, because a bound process
-// cannot leave CPUs that are busy with interrupts.
+// CPUs returns the CPUs for the worker process with the given index. Processes get whole NUMA nodes, in order. For
+// example, with 2 nodes and 4 processes, processes 0 and 1 get the first node.
+//
+// It returns nil unless each process gets an equal part. The receive queues must also be spread evenly over the nodes,
+// because a pinned process cannot leave CPUs that are busy with interrupts.
 func (h Host) CPUs(index, processes int) []int {
 	nodes := len(h.Nodes)
 	if nodes < 2 || processes < 2 || processes%nodes != 0 && nodes%processes != 0 || len(h.Interfaces) == 0 {
@@ -175,7 +178,7 @@ func parseMask(mask string) (all []int) {
 	return all
 }
 
-// Of linux/ethtool.h.
+// These constants come from linux/ethtool.h.
 const (
 	tcpV4Flow   = 0x01
 	tcpV6Flow   = 0x05

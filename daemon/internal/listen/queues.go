@@ -17,7 +17,8 @@ func queueProgram(interfaces []Interface, slots int) (program []unix.SockFilter)
 		block := []unix.SockFilter{{Code: load, K: random}, {Code: modulo, K: uint32(slots)}, {Code: copyToX}, {Code: load, K: queue}}
 		for p, q := range in.Queues {
 			block = append(block,
-				unix.SockFilter{Code: equal, Jf: 4, K: uint32(q.Number + 1)}, // 0: the driver has recorded none
+				// The kernel adds 1, because 0 means that the driver recorded no queue.
+				unix.SockFilter{Code: equal, Jf: 4, K: uint32(q.Number + 1)},
 				unix.SockFilter{Code: loadConstant, K: uint32(p * slots)},
 				unix.SockFilter{Code: addX},
 				unix.SockFilter{Code: divide, K: uint32(len(in.Queues))},

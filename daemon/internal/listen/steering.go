@@ -8,9 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Steer limits the new connections of a group to its live slots. If all are live, the receive queues of the interfaces
-// decide, and otherwise the kernel's hash. So does the hash if none is live, because clients would hang with an empty
-// group. It needs no privileges. While the sk_lookup program of the datapath selects the slots, this program is not used.
+// Steer directs the group's new connections to its live slots. If all slots are live, the receive queue selects the
+// slot where the interface allows that, and the kernel's hash elsewhere. The hash also decides if no slot is live,
+// because clients would hang with an empty group.
+//
+// Steer needs no privileges. Its program is not used while the fast path's sk_lookup program selects the slots.
 func (g *Group) Steer(live []bool, interfaces []Interface) error {
 	var byQueue []unix.SockFilter
 	if !slices.Contains(live, false) {

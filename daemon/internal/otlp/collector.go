@@ -19,7 +19,7 @@ import (
 
 const (
 	requestTimeout = 10 * time.Second
-	idleTimeout    = 20 * time.Second // of a connection
+	idleTimeout    = 20 * time.Second // how long an idle connection stays open
 	maxResponse    = 64 << 10         // bytes
 )
 
@@ -27,13 +27,13 @@ const (
 type Collector struct {
 	settings  *config.TraceSettings
 	cas       []byte
-	envelope  []byte // of a request, up to the first span
+	envelope  []byte // start of each request body, up to the first span
 	transport http.RoundTripper
 }
 
-// Prepare returns the collector of a configuration for Use; nil: tracing is off. With unchanged
-// settings it is the current one, which keeps its connection. files has the contents of the
-// configuration's files, and version is that of lbd. Prepare fails if the CA file is invalid.
+// Prepare returns the collector for a configuration, to be passed to Use, or nil if tracing is off. If the settings are
+// unchanged, it returns the current collector, which keeps its connection. files holds the contents of the
+// configuration's files, and version is the lbd version. Prepare fails if the CA file is invalid.
 func (e *Exporter) Prepare(c *config.Config, files map[string][]byte, version string) (*Collector, error) {
 	if c.Trace == nil {
 		return nil, nil
@@ -64,7 +64,7 @@ func attribute(key, value string) []byte {
 
 // result is the outcome of one request.
 type result struct {
-	accepted   uint64 // spans
+	accepted   uint64 // number of spans that the collector accepted
 	err        error
 	temporary  bool // OTLP permits another attempt
 	retryAfter time.Duration
@@ -117,7 +117,8 @@ func readResult(res *http.Response, spans uint64) result {
 	}
 }
 
-// retryAfter reads seconds or a date (RFC 9110, section 10.2.3); 0: the value is neither.
+// retryAfter parses a Retry-After value, which is seconds or a date (RFC 9110, section 10.2.3). It returns 0 for
+// anything else.
 func retryAfter(value string) time.Duration {
 	if date, err := http.ParseTime(value); err == nil {
 		return time.Until(date)

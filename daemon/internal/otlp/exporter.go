@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	batchSize   = 512 << 10        // bytes from which a batch is full
-	maxBatches  = 16               // in the queue; further spans are dropped
-	batchDelay  = time.Second      // in which further spans join a batch
+	batchSize   = 512 << 10        // a batch is full at this many bytes
+	maxBatches  = 16               // queue length at which further spans are dropped
+	batchDelay  = time.Second      // how long a batch waits for more spans
 	maxAttempts = 6                // for one batch
 	firstRetry  = time.Second      // doubles with each attempt
 	maxRetry    = 30 * time.Second // also bounds Retry-After
@@ -29,7 +29,7 @@ const (
 type Exporter struct {
 	log       *slog.Logger
 	collector atomic.Pointer[Collector]
-	queued    chan struct{} // the queue has a new batch
+	queued    chan struct{} // signals that the queue has a new batch
 	closing   chan struct{}
 	done      chan struct{}
 	failing   bool // the last attempt failed; only Run uses it
@@ -40,7 +40,7 @@ type Exporter struct {
 	sent, dropped, failed atomic.Uint64 // spans
 }
 
-// batch has the spans of one request to the collector.
+// batch holds the spans for one request to the collector.
 type batch struct {
 	text  []byte // each span follows a comma
 	spans uint64
@@ -51,7 +51,7 @@ func New(log *slog.Logger) *Exporter {
 	return &Exporter{log: log, queued: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{})}
 }
 
-// Use selects the collector for all unsent spans; nil: they are discarded.
+// Use selects the collector for all unsent spans. If c is nil, they are discarded.
 func (e *Exporter) Use(c *Collector) { e.collector.Store(c) }
 
 // Add copies a span, which is a JSON object, to the queue. If 8 MiB are queued, it drops the span.
@@ -157,7 +157,7 @@ func (e *Exporter) Close() {
 	<-e.done
 }
 
-// Samples returns the metrics; nil: tracing is off and has counted no span.
+// Samples returns the metrics, or nil if tracing is off and no span was ever counted.
 func (e *Exporter) Samples() []stats.Sample {
 	sent, dropped, failed := e.sent.Load(), e.dropped.Load(), e.failed.Load()
 	if e.collector.Load() == nil && sent+dropped+failed == 0 {

@@ -8,12 +8,14 @@ import (
 )
 
 const (
-	maxLogs         = 512       // of ended processes; a node that misses more of them misses their purges
-	maxHistoryBytes = 128 << 10 // of the purges in all logs
-	maxRelayBytes   = 48 << 10  // of JSON; gossip limits a record to 64 KiB
+	// maxLogs limits how many purge logs of exited processes are kept. A node that misses more logs than this loses
+	// their purges.
+	maxLogs         = 512
+	maxHistoryBytes = 128 << 10 // total size of the purges in all logs
+	maxRelayBytes   = 48 << 10  // size of the relayed logs as JSON; gossip limits a record to 64 KiB
 )
 
-// history has the purges that this node has executed, by the ID of their log.
+// history holds the purges that this node has executed, keyed by log ID.
 type history map[string]purgeLog
 
 // done returns the number of the last executed purge of a log.
@@ -32,8 +34,9 @@ func (h history) newestFirst() []purgeLog { return slices.SortedFunc(maps.Values
 
 func byAge(a, b purgeLog) int { return cmp.Or(cmp.Compare(b.Time, a.Time), cmp.Compare(a.ID, b.ID)) }
 
-// trim enforces the limits. The oldest logs lose their purges first, so a node that lacks them removes all
-// responses. A log stays while its author publishes it, or else this node would execute it again.
+// trim enforces the size limits. The oldest logs are emptied first, and a node that still lacks their purges then
+// clears its whole cache instead. A log is kept while its author publishes it, because this node would otherwise
+// execute it again.
 func (h history) trim(published map[string]bool) {
 	size := 0
 	for i, l := range h.newestFirst() {
@@ -56,8 +59,9 @@ func (h history) forgot(l purgeLog) bool {
 	return byAge(l, h.newestFirst()[maxLogs-1]) > 0
 }
 
-// relay returns the logs that this node must publish: a live node lacks them, no live author publishes
-// them, and no node with a lower name has them. The rest follows when the newest ones are executed.
+// relay returns the logs that this node must publish on behalf of their authors. A log qualifies if a live node lacks
+// it, no live author publishes it, and no node with a lower name holds it. If not all fit, the newest go first, and the
+// rest follow once those are executed.
 func (h history) relay(self string, live map[string]purgeReport, offered map[string]bool) (logs []purgeLog) {
 	size := 0
 	for _, l := range h.newestFirst() {
