@@ -1,10 +1,10 @@
 // Package purge removes outdated responses from the HTTP caches of all nodes. A single node that misses the
 // command would serve the old content until it expires.
 //
-// Each node publishes the last purges of its operators (purgeLog), and its progress in all logs (purgeReport). It
-// saves the logs that it has executed, and relays them if their author is gone (history). So a node that was
-// unreachable finds the purges that it missed when it is back. If it missed more than a log holds, it removes all
-// responses.
+// Each node publishes the latest purges that its operators requested (purgeLog), and how far it has executed every log
+// (purgeReport). It saves the logs that it has executed, and relays them if their author is gone (history). A node that
+// was unreachable therefore finds the purges that it missed when it returns. If it missed more than a log holds, it
+// clears its whole cache.
 //
 // A node calls New, CatchUp before its workers accept connections, and then Run. The admin API calls Purger.Purge.
 package purge
@@ -36,15 +36,15 @@ const (
 	purgesFile    = "purges.json" // in data_dir
 	maxPurges     = 256
 	maxPurgeBytes = 32 << 10
-	purgeAgain    = 5 * time.Second // after a purge that the workers did not execute
+	purgeAgain    = 5 * time.Second // retry interval for a purge that the workers did not execute
 	catchUpEvery  = 20 * time.Millisecond
 )
 
-// purgeLog has the last purges that began in one process. Their numbers are consecutive. A later process
-// does not continue the log, because it may have started from an old disk image.
+// purgeLog holds the latest purges that were requested in one process, numbered consecutively. A later process starts a
+// new log, because it may have started from an old disk image.
 type purgeLog struct {
 	ID      string           `json:"id"`
-	Time    int64            `json:"time,omitempty"` // of the last purge, in Unix seconds
+	Time    int64            `json:"time,omitempty"` // time of the last purge, in Unix seconds
 	Dropped uint64           `json:"dropped,omitempty"`
 	Purges  []api.CachePurge `json:"purges"` // numbers Dropped+1 and following
 }
@@ -55,22 +55,22 @@ type purgeMark struct {
 	Number uint64 `json:"n"`
 }
 
-// purgeReport is the progress of a node in the logs of the others.
+// purgeReport tells how far a node has executed the purge logs of other nodes.
 type purgeReport struct {
-	Logs   map[string]uint64    `json:"logs"`             // the last executed purge, by ID
-	Done   map[string]purgeMark `json:"done"`             // the same for the log that each node publishes, by its name
-	Failed map[string]string    `json:"failed,omitempty"` // errors of the purge after Done
+	Logs   map[string]uint64    `json:"logs"`             // number of the last executed purge, by log ID
+	Done   map[string]purgeMark `json:"done"`             // last executed purge in each node's current log, by node name
+	Failed map[string]string    `json:"failed,omitempty"` // why the purge after Done failed, by node name
 }
 
 // Options are the parts of a node that a Purger uses.
 type Options struct {
 	Node    string         // name of this node
-	Cluster gossip.Cluster // nil: a standalone node
+	Cluster gossip.Cluster // nil on a standalone node
 	Workers Workers
 	DataDir datadir.Dir
 	Log     *slog.Logger
 
-	// Await calls results until it waits no more, or a time limit passes, and returns the last results.
+	// Await calls results repeatedly until waits is false or a timeout passes, and returns the last results.
 	Await func(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult
 }
 
@@ -82,7 +82,7 @@ type Workers interface {
 // Purger executes the purges of all nodes on this node. Its methods may be called concurrently.
 type Purger struct {
 	opts Options
-	wake chan struct{} // after a change of the cluster
+	wake chan struct{} // signalled when the cluster changes
 
 	// Owned by CatchUp, and then by Run.
 	logs    gossip.Cache[purgeLog]
@@ -150,8 +150,8 @@ func (l *purgeLog) add(c api.CachePurge) purgeMark {
 
 func sizeOf(p api.CachePurge) int { return len(p.Tag) + len(p.URL) + len(p.Prefix) + len(p.Host) + 32 }
 
-// after returns the purges that follow a mark, or one of everything if some of them are not in
-// the log any more.
+// after returns the purges that follow m. If some of them have been dropped from the log, it returns a single purge of
+// the whole cache.
 func (l *purgeLog) after(m purgeMark) []api.CachePurge {
 	if m.Log != l.ID {
 		m.Number = 0
@@ -165,9 +165,9 @@ func (l *purgeLog) after(m purgeMark) []api.CachePurge {
 	return l.Purges[m.Number-l.Dropped:]
 }
 
-// Purge removes stored responses on this node and, unless c.Local is set, on all nodes of
-// the cluster. It returns when this node has removed them and the reachable nodes have
-// responded, or when Options.Await gives up. The error is that of a node without others.
+// Purge removes stored responses on this node and, unless c.Local is set, on all nodes of the cluster. It returns when
+// this node has removed them and the reachable nodes have responded, or when Options.Await gives up. A failure on this
+// node is returned as the error if no other node is involved, and otherwise appears in the results.
 func (p *Purger) Purge(ctx context.Context, c api.CachePurge) ([]api.NodeResult, error) {
 	own := api.NodeResult{Node: p.opts.Node, State: api.PurgeDone}
 	if p.opts.Cluster == nil || c.Local {
@@ -262,8 +262,8 @@ func (p *Purger) purgeResults(mark purgeMark) (all []api.NodeResult, waits bool)
 	return all, waits
 }
 
-// CatchUp executes purges until this node has all that a live node reports, or ctx ends. It waits for those
-// that a node must relay first. Call it before Run.
+// CatchUp executes purges until this node has executed every purge that a live node reports, or until ctx ends. That
+// includes waiting for logs that another node must first relay. Call it before Run.
 func (p *Purger) CatchUp(ctx context.Context) {
 	for p.executePurges(ctx); p.isBehind(); p.executePurges(ctx) {
 		select {
@@ -343,7 +343,7 @@ func (p *Purger) executePurges(ctx context.Context) {
 // executeLogs executes the purges that this node has not executed yet, and reports whether there were any.
 func (p *Purger) executeLogs(ctx context.Context, logs []purgeLog) (progressed bool) {
 	clear(p.failed)
-	emptied := false // the cache, after these logs had arrived
+	emptied := false // whether the whole cache was cleared after these logs arrived
 	for _, l := range logs {
 		p.mu.Lock()
 		missing := l.after(purgeMark{l.ID, p.history.done(l.ID)})

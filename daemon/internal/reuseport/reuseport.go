@@ -30,8 +30,8 @@ type Group struct {
 	bind    bpf.QUICBind
 }
 
-// Open loads the program for an address. descriptors are those of a group that an earlier
-// process opened for it; none: the address has no sockets yet. It takes ownership of them.
+// Open loads the program for an address. descriptors are the map descriptors of the group that an earlier process
+// opened for this address, and are empty if the address has no sockets yet. Open takes ownership of them.
 func Open(descriptors []int) (*Group, error) {
 	spec, err := bpf.ReuseportSpec()
 	if err != nil {
@@ -61,7 +61,7 @@ func Open(descriptors []int) (*Group, error) {
 
 var mapNames = []string{"quic_sockets", "quic_bind"}
 
-// adopt opens the maps of Descriptors. The caller closes those that it returns, also with an
+// adopt opens the maps whose descriptors came from Descriptors. The caller must close the returned maps, even after an
 // error.
 func adopt(descriptors []int) (map[string]*ebpf.Map, error) {
 	maps := map[string]*ebpf.Map{}
@@ -132,8 +132,8 @@ func (g *Group) SetLive(numbers []uint16) error {
 // Live returns the sockets that accept new connections.
 func (g *Group) Live() []uint16 { return slices.Clone(g.bind.Socket[:g.bind.Live]) }
 
-// write is not atomic for the program, which tolerates that: every entry names an old or a new
-// socket.
+// write stores g.bind in the kernel's map. The BPF program may see a partial update, which is harmless because every
+// entry names either an old or a new socket.
 func (g *Group) write() error {
 	if err := g.objects.QuicBind.Put(uint32(0), g.bind); err != nil {
 		return fmt.Errorf("write the map of live QUIC sockets: %w", err)

@@ -67,8 +67,8 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 	return all, nil
 }
 
-// Answer returns the response to a challenge, or nil if the request is none, or one for a domain or
-// with a token that is not ours. Backends may have an ACME client of their own.
+// Answer returns the response to an HTTP-01 challenge. It returns nil if r is not a challenge, or if its domain or
+// token is not ours, because backends may run their own ACME client.
 func (c *Challenges) Answer(r *l7.Request) *l7.Response {
 	if c == nil || c.thumbprint == "" || !strings.HasPrefix(r.Target, challengePath) ||
 		r.Scheme != "http" || r.Method != "GET" && r.Method != "HEAD" {

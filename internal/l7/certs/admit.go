@@ -16,13 +16,15 @@ import (
 var (
 	ErrRevoked       = errors.New("tls: the client certificate is revoked")
 	ErrNoCertificate = errors.New("tls: the listener requires a client certificate")
-	// ErrNoCA: filters and backends trust the subject of the certificate, but no revocation could reach it.
+	// ErrNoCA rejects a client certificate after the listener has stopped verifying them. Filters and backends would
+	// still trust its subject, but it could no longer be revoked.
 	ErrNoCA = errors.New("tls: the listener no longer verifies client certificates")
 )
 
-// Admits returns nil if the listener accepts a client now. It is the only rule: for full and resumed handshakes, for open
-// connections after a change, and for those of another process. A client that has a certificate needs a valid one even if
-// none is required. s is nil for a listener without TLS, and client for a connection without TLS.
+// Admits returns nil if the listener's current settings accept a client. The same check applies to full and resumed
+// handshakes, to open connections after a configuration change, and to connections handed over by another process. If a
+// client presents a certificate, it must be valid even if none is required. s is nil for a listener without TLS, and
+// client is nil for a connection without TLS.
 func (s *Server) Admits(client *tlsconn.Security) error {
 	hasCertificate := client != nil && client.Peer != nil
 	switch {
@@ -45,8 +47,9 @@ func (s *Server) Admits(client *tlsconn.Security) error {
 	return nil
 }
 
-// validChains returns the chains from a certificate to the CAs of s, given those that a handshake has verified. It checks
-// signatures again only if one of these is no longer valid: its CA may have been renewed with the same key.
+// validChains returns the chains from a client certificate to the CAs of s, starting from the chains that the handshake
+// verified. It checks signatures again only if one of those chains is no longer valid, since its CA may have been
+// renewed with the same key.
 func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) {
 	verified := peer.Chains
 	if len(verified) == 0 {

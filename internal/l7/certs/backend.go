@@ -12,8 +12,8 @@ import (
 // sessionCacheSize is how many sessions an endpoint keeps for resumption.
 const sessionCacheSize = 64
 
-// caFile returns the name of the CA file for a pool; "": certificates are not verified. The
-// supervisor also reads the CA file of the system, because workers open no files.
+// caFile returns the name of a pool's CA file, or "" if certificates are not verified. Even the system's CA file is
+// read by the supervisor, because workers open no files.
 func caFile(c *config.ClientTLS) string {
 	if c.CA == "" && !c.Insecure {
 		return config.SystemCAs

@@ -9,7 +9,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// maxCallbacks is how many handshakes of a worker wait for a program before only the clients with few of them get more.
+// maxCallbacks limits how many of a worker's handshakes wait for a program's certificate callback. Beyond it, only
+// clients with few waiting handshakes may add more.
 const maxCallbacks = 1024
 
 // AskFirst puts a program's source of certificates before the others; see l7.Filter.Certificate. Call it before the first
@@ -37,7 +38,8 @@ func (s *Server) findCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, 
 	return s.Names.GetCertificate(hello)
 }
 
-// ask calls a program. Meanwhile the handshake gives up its turn at the CPU, so that a slow database delays no other client.
+// ask calls a program's certificate callback. Meanwhile the handshake releases its CPU slot, so that a slow database
+// delays no other client.
 func (st *Store) ask(get func(*tls.ClientHelloInfo) (*tls.Certificate, error), hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	var owner fairshare.Client
 	wire, isTCP := hello.Conn.(*tlsconn.Wire)

@@ -13,7 +13,7 @@ const MaxHello = 16 << 10
 var (
 	errNoHello    = errors.New("the connection does not begin with a TLS ClientHello")
 	ErrLongHello  = errors.New("the ClientHello is too long")
-	ErrShortHello = errors.New("the ClientHello is not complete") // yet
+	ErrShortHello = errors.New("the ClientHello is not complete") // more bytes may complete it
 )
 
 // Values of the TLS record and handshake protocols (RFC 8446).
@@ -26,8 +26,8 @@ const (
 	nameTypeHost    = 0
 )
 
-// HelloServerName returns the server name (SNI) in the ClientHello with which b begins; "":
-// it has none. After ErrShortHello, more bytes may complete it.
+// HelloServerName returns the server name (SNI) from the ClientHello at the start of b, or "" if the client sent none.
+// After ErrShortHello, call it again with more bytes.
 func HelloServerName(b []byte) (string, error) {
 	message, err := helloMessage(b)
 	if err != nil {

@@ -11,23 +11,23 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Bounds of handshakes that wait for a certificate on demand. At the first two, the client with the
-// most entries loses its newest one.
+// Limits for handshakes that wait for an on-demand certificate. When either of the first two is reached, the client
+// with the most entries loses its newest entry.
 const (
 	maxRequested        = 1000        // domains that this process remembers
 	maxCertificateWaits = 200         // handshakes that wait at the same time
-	requestAgain        = time.Minute // for a domain without a certificate
+	requestAgain        = time.Minute // interval between requests for a domain that still has no certificate
 )
 
-// requestedNames has the domains of certificates that clients need and no listener lists. The
-// supervisor collects them. Handshakes wait once for a certificate; within requestAgain, further ones
-// for the same domain get the default certificate at once. The zero value is ready to use.
+// requestedNames records the domains that clients ask for but no listener has a certificate for. The supervisor
+// collects them. Handshakes wait only once for a domain's certificate: until requestAgain has passed, later ones get
+// the default certificate at once. The zero value is ready to use.
 type requestedNames struct {
 	mu      sync.Mutex // guards the fields below
 	names   map[string]*requestedName
 	entries fairshare.Queue[string]        // the keys of names
 	new     fairshare.Queue[string]        // not collected yet
-	waiting fairshare.Queue[chan struct{}] // closed if the handshake loses its place
+	waiting fairshare.Queue[chan struct{}] // each channel is closed if its handshake is evicted from the queue
 	changed chan struct{}                  // closed with the next configuration
 }
 
@@ -49,8 +49,9 @@ func (st *Store) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// begin records a request, and returns the entry of its handshake, or nil if it may not wait. After wait, a
-// domain without a certificate probably gets none.
+// begin records a request for a certificate, and returns the queue entry of the handshake, or nil if it may not wait.
+// Once wait has passed since the first request, handshakes stop waiting, because the domain will probably get no
+// certificate.
 func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, wait time.Duration) *fairshare.Entry[chan struct{}] {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -20,17 +20,17 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// Store has the state of certificates that survives a new configuration. The zero value is ready to use
-// once MaxWait is set. Its methods may be called concurrently.
+// Store holds the certificate state that survives configuration changes. The zero value is ready to use once MaxWait is
+// set. Its methods may be called concurrently.
 type Store struct {
-	MaxWait time.Duration // of a handshake for a certificate on demand
+	MaxWait time.Duration // how long a handshake waits for an on-demand certificate
 
 	tickets   ticketKeys
 	requested requestedNames
 	callbacks fairshare.Counter // handshakes that wait for a program
 
 	mu        sync.Mutex // guards the fields below
-	secrets   secrets    // of the configuration that was prepared last
+	secrets   secrets    // parsed files of the most recently prepared configuration
 	config    *config.Config
 	listeners map[string]*Server
 }
@@ -113,9 +113,9 @@ type Server struct {
 	domain       [32]byte    // identifies the client CA, for which session tickets are valid
 	Names        certificateNames
 	clientFiles  [32]byte      // digest of client_ca and client_crl
-	revoked      certfile.CRLs // certificates of clients
-	challenges   *Challenges   // of the CA; nil if no certificate comes from ACME
-	listener     string        // its name
+	revoked      certfile.CRLs // revoked client certificates
+	challenges   *Challenges   // answers to ACME challenges; nil if no certificate comes from ACME
+	listener     string        // name of the listener
 	onDemand     bool          // certificates are obtained for unknown domains
 
 	sources []func(*tls.ClientHelloInfo) (*tls.Certificate, error) // see AskFirst
@@ -130,7 +130,7 @@ type certificateNames struct {
 
 	strict        bool   // unknown names get no certificate
 	hasAddresses  bool   // exact has IP addresses
-	publicAddress string // the first IP address whose certificate comes from ACME; "": none
+	publicAddress string // first IP address whose certificate comes from ACME, or ""
 }
 
 // httpProtocols are the application protocols (ALPN) of an HTTPS listener. curl --http1.0
@@ -173,12 +173,12 @@ func newCertificateNames() certificateNames {
 	return certificateNames{exact: map[string][]*tls.Certificate{}, wildcard: map[string][]*tls.Certificate{}}
 }
 
-// index returns the certificates of a listener by name. A temporary one serves only the names that
-// no other certificate has, so that a change of the names interrupts none of the others.
+// index returns a listener's certificates by name. A temporary (self-signed) certificate serves only names that no
+// other certificate covers, so adding a name does not interrupt the existing names.
 func (r *Files) index(files []config.CertificateFiles) (certificateNames, error) {
 	n := newCertificateNames()
 	var temporary []*namedPair
-	defaultName := "" // of a default certificate that is temporary
+	defaultName := "" // set if the default certificate is temporary
 	for i, f := range files {
 		p, err := r.pair(f)
 		switch {
@@ -323,7 +323,7 @@ func (n *certificateNames) find(name string) []*tls.Certificate {
 // ticketKeys are the keys of session tickets. The zero value is ready to use.
 type ticketKeys struct {
 	mu      sync.Mutex // guards the fields below
-	keys    [][32]byte // empty: each configuration creates its own keys and changes them daily
+	keys    [][32]byte // if empty, each configuration creates its own keys and rotates them daily
 	configs map[[32]byte]*tls.Config
 }
 

@@ -6,37 +6,38 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Exchange is a request that a backend has received, with as much of its response as the client has.
+// Exchange is a request that a backend has received, together with the part of its response that has gone to the
+// client.
 type Exchange struct {
 	Client        int    `json:"client"`           // index in Group.Clients
-	Stream        uint32 `json:"stream,omitempty"` // on that connection; 0: it is HTTP/1
+	Stream        uint32 `json:"stream,omitempty"` // stream ID on the client connection; 0 for HTTP/1
 	Connection    int    `json:"connection"`       // index in Group.Backends
 	BackendStream uint32 `json:"backend_stream,omitempty"`
 
 	Route   Route     `json:"route"`
 	Pool    string    `json:"pool"`
 	Backend BackendID `json:"backend"`
-	// Filters has a name for each filter of the listener and the route whose further phases the receiver runs, and ""
-	// for the others. It is empty if there is no such filter.
+	// Filters has one entry for each filter of the listener and the route. The entry is the filter's name if the
+	// receiving worker must run its remaining phases, and "" otherwise. Filters is empty if no filter has such phases.
 	Filters []string `json:"filters,omitempty"`
 
 	Request  Request   `json:"request"`
-	Response *Response `json:"response,omitempty"` // nil until the client has its head
+	Response *Response `json:"response,omitempty"` // nil until the response head has gone to the client
 	Attempt  Attempt   `json:"attempt"`
 	Times    Times     `json:"times"`
 	Timeout  Timeout   `json:"timeout"`
 	Trace    *Trace    `json:"trace,omitempty"`
 
-	BytesIn   int64  `json:"in,omitempty"` // of the bodies, so far
+	BytesIn   int64  `json:"in,omitempty"` // body bytes so far, as is BytesOut
 	BytesOut  int64  `json:"out,omitempty"`
-	LogFields Fields `json:"log_fields,omitempty"` // of filters
+	LogFields Fields `json:"log_fields,omitempty"` // log fields that filters added
 	Private   bool   `json:"private,omitempty"`    // see l7.Session.KeepPrivate
 }
 
 // Route identifies a route in a configuration that may have changed since the request began.
 type Route struct {
 	Match    string `json:"match"`    // matchtext.Full
-	Position int    `json:"position"` // among the routes
+	Position int    `json:"position"` // position in the list of routes
 }
 
 // Request is the head of a request after the Request phases, and the progress of its body.
@@ -47,7 +48,7 @@ type Request struct {
 	Upgrade []byte     `json:"upgrade,omitempty"`
 	Version l7.Version `json:"version"`
 	Header  Fields     `json:"header,omitempty"`
-	Length  int64      `json:"length"` // -1: unknown
+	Length  int64      `json:"length"` // -1 if unknown
 
 	GeneratedKey bool  `json:"generated_key,omitempty"` // the client of an extended CONNECT sent no Sec-WebSocket-Key
 	MaxBody      int64 `json:"max_body,omitempty"`
@@ -61,7 +62,7 @@ type Response struct {
 	Status   int        `json:"status"`
 	Version  l7.Version `json:"version"`
 	Header   Fields     `json:"header,omitempty"`
-	Length   int64      `json:"length"`             // -1: unknown
+	Length   int64      `json:"length"`             // -1 if unknown
 	Complete bool       `json:"complete,omitempty"` // only in a tunnel: the backend has closed its direction
 	Paused   bool       `json:"paused,omitempty"`
 }
@@ -78,7 +79,7 @@ type Attempt struct {
 	HashKey        uint64 `json:"hash_key,omitempty"`
 
 	Connect      bool   `json:"connect,omitempty"`       // the backend got an extended CONNECT
-	WebSocketKey []byte `json:"websocket_key,omitempty"` // that its response must confirm
+	WebSocketKey []byte `json:"websocket_key,omitempty"` // the key that the backend's response must confirm
 
 	CanReplay bool   `json:"can_replay,omitempty"` // Body has all bytes so far
 	Body      []byte `json:"body,omitempty"`
@@ -90,19 +91,19 @@ type Times struct {
 	Start time.Time     `json:"start"`
 	Age   time.Duration `json:"age"`
 
-	// After the start. Responded is negative before the response.
+	// These durations are measured from Start. Responded is negative until the response arrives.
 	Dispatched time.Duration `json:"dispatched"`
 	Attempted  time.Duration `json:"attempted"`
 	Sent       time.Duration `json:"sent"`
 	Responded  time.Duration `json:"responded"`
 
-	// From now.
-	Wait     time.Duration `json:"wait"`               // for the next event of client or backend
-	Extra    time.Duration `json:"extra,omitempty"`    // by which Wait grows if no retry is possible
-	Deadline time.Duration `json:"deadline,omitempty"` // 0: none
+	// These durations are measured from now.
+	Wait     time.Duration `json:"wait"`               // time left for the next event from the client or backend
+	Extra    time.Duration `json:"extra,omitempty"`    // added to Wait if no retry is possible
+	Deadline time.Duration `json:"deadline,omitempty"` // 0 means no deadline
 }
 
-// Timeout has the timeouts of the route, as the request began with them.
+// Timeout holds the route's timeouts as they were when the request began.
 type Timeout struct {
 	Request        time.Duration `json:"request"`
 	Attempt        time.Duration `json:"attempt,omitempty"`
@@ -113,7 +114,7 @@ type Timeout struct {
 	DefaultIdle    bool          `json:"default_idle,omitempty"`
 }
 
-// Trace has the spans that the last worker reports.
+// Trace identifies the request's spans. The worker that finishes the request reports them.
 type Trace struct {
 	ID      [16]byte `json:"id"`
 	Span    [8]byte  `json:"span"`

@@ -35,7 +35,8 @@ func (f Formats) Names() (all []string) {
 	return all
 }
 
-// ParseFormats returns the formats of a receiver. It ignores those that this build lacks. 0: no connection can move.
+// ParseFormats returns the formats that a receiver names, ignoring any that this build does not know. A result of 0
+// means that no connection can be handed over.
 func ParseFormats(names []string) Formats {
 	var f Formats
 	for _, name := range names {
@@ -43,7 +44,7 @@ func ParseFormats(names []string) Formats {
 			f |= 1 << i
 		}
 	}
-	if !f.Has(Group1) { // it contains the others
+	if !f.Has(Group1) { // all other formats are nested in Group1
 		return 0
 	}
 	return f
@@ -52,7 +53,7 @@ func ParseFormats(names []string) Formats {
 // Has reports whether f includes all of these.
 func (f Formats) Has(these Formats) bool { return f&these == these }
 
-// needs returns the formats of g as a Group1.
+// needs returns the formats that a receiver must support to read g.
 func (g *Group) needs() Formats {
 	f := Group1
 	if slices.ContainsFunc(g.Sockets(), func(s *Socket) bool { return s.TLS != nil }) {
@@ -75,7 +76,7 @@ type envelope[T any] struct {
 	Sockets int    `json:"sockets"`
 	Group   T      `json:"group"`
 
-	// Opened has that field of each client. It is outside the group, so that a receiver may ignore it.
+	// Opened lists Client.Opened for each client. It is outside the group, so that a receiver may ignore it.
 	Opened []int64 `json:"opened,omitempty"`
 }
 
@@ -113,9 +114,9 @@ func (g *Group) encode(reads Formats) (json.RawMessage, error) {
 	return nil, ErrFormat
 }
 
-// Decode returns the group of an entry, which owns the first descriptors of fds. It also returns how many these are after
-// an error, if the entry tells that. An unknown field is an error, because ignoring it would lose state. The caller has to
-// call Check.
+// Decode returns the group in a batch entry, and how many descriptors at the start of fds belong to it. It returns that
+// number even after an error, if the entry states it. An unknown field is an error, because ignoring it would lose
+// state. The caller must call Check.
 func Decode(text []byte, fds []int) (g *Group, sockets int, err error) {
 	var e envelope[json.RawMessage]
 	if err := json.Unmarshal(text, &e); err != nil {

@@ -19,25 +19,25 @@ type Budget struct {
 	networks map[netip.Addr]*networkCharge
 }
 
-// networkCharge has the connections of a client network that are charged.
+// networkCharge holds the charges of all connections from one client network.
 type networkCharge struct {
 	total   int64
 	charges map[*charge]struct{}
 }
 
-// charge is the part of a connection in a Budget, whose mutex guards it.
+// charge is the memory that one connection counts against a Budget. The Budget's mutex guards it.
 type charge struct {
 	network netip.Addr
 	bytes   int64
 	evicted bool
-	close   func() // does not block; nil until it is known
+	close   func() // ends the connection without blocking; nil until attach sets it
 }
 
 const (
 	// maxCharge is the limit of one connection, in bytes. 250 paused uploads stay below it:
 	// each retains up to 136 KiB, and the frames of a full window take 144 MiB.
 	maxCharge = 180 << 20
-	// smallNetwork is the divisor of the limit that gives the charge of a network with little input.
+	// A network counts as having little input while its charge is below limit/smallNetwork.
 	smallNetwork = 16
 )
 

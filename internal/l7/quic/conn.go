@@ -28,13 +28,13 @@ type Conn struct {
 	unread *unread
 	closed bool
 
-	postponed []*Stream // they wait for the end of the handshake
-	content   uint64    // bytes of streams in both directions
+	postponed []*Stream // streams that wait for the end of the handshake
+	content   uint64    // bytes that the streams carried, in both directions
 
 	// See priority.go.
-	prioritized bool       // a stream has had a priority
-	writers     []*Stream  // their runWrite runs; the first has waited longest
-	overtaken   int        // bytes that others have sent since it became the first
+	prioritized bool       // whether any stream's priority has been changed
+	writers     []*Stream  // streams with a runWrite in progress, longest waiting first
+	overtaken   int        // bytes that other streams have sent since writers[0] became first
 	leftovers   []leftover // the oldest first
 }
 
@@ -143,7 +143,7 @@ func (c *Conn) TLS() tls.ConnectionState { return c.raw.ConnectionState().TLS }
 // Lost returns how many packets to the client were lost.
 func (c *Conn) Lost() uint64 { return c.raw.ConnectionStats().PacketsLost }
 
-// Sent returns how many bytes the packets to the client have had.
+// Sent returns the total size of the packets sent to the client, in bytes.
 func (c *Conn) Sent() uint64 { return c.raw.ConnectionStats().BytesSent }
 
 // InFlight returns how many sent bytes the client has yet to acknowledge.

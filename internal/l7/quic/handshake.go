@@ -27,9 +27,9 @@ const (
 // Policy is the treatment of a new client.
 type Policy struct {
 	Refuse    bool
-	Retry     bool       // it must prove its address even if the socket is not busy
-	EarlyData bool       // it may send requests before the end of the handshake (0-RTT)
-	Requests  int        // bidirectional streams that it may open at the same time; 0: 100
+	Retry     bool       // the client must prove its address even if the socket is not busy
+	EarlyData bool       // the client may send requests before the handshake ends (0-RTT)
+	Requests  int        // limit of concurrent bidirectional streams; 0 means 100
 	Client    netip.Addr // equal for addresses that share the limit of one client
 }
 
@@ -124,9 +124,9 @@ func (s *Socket) endHandshake(h *handshake, r Result) {
 // handshake is an unfinished handshake.
 type handshake struct {
 	serverName atomic.Value // string
-	client     netip.Addr   // invalid: the address may be forged
-	stopWatch  func() bool  // false: the handshake was counted as a failure
-	network    netip.Addr   // client after the handshake
+	client     netip.Addr   // the zero Addr while the address is unproven and may be forged
+	stopWatch  func() bool  // returns false if the handshake was already counted as a failure
+	network    netip.Addr   // the client's network, which is charged once the handshake is complete
 	unread     *unread
 }
 

@@ -18,7 +18,7 @@ import (
 // sockets, to find each other, or to detect a crash.
 type inbox struct {
 	siblings siblings
-	number   uint16 // in connection IDs
+	number   uint16 // the socket number that connection IDs carry
 	listener *net.UnixListener
 	marker   net.PacketConn // its name exists while the socket accepts new connections
 	packets  chan packet
@@ -140,7 +140,7 @@ func (s siblings) inboxName(number uint16) string { return fmt.Sprintf("@lbd/qui
 
 func (s siblings) markerName(number uint16) string { return s.inboxName(number) + "/accepts" }
 
-// dial connects to an inbox. ECONNREFUSED: no socket has the number.
+// dial connects to an inbox. It fails with ECONNREFUSED if no socket has that number.
 func (s siblings) dial(number uint16) (int, error) {
 	fd, err := connectUnix(unix.SOCK_SEQPACKET, s.inboxName(number))
 	if err != nil {

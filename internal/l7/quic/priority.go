@@ -8,13 +8,14 @@ import (
 // quic-go sends strictly by priority, so an endless download would starve all less urgent streams. This file promotes
 // such streams for a moment. The numbers are those of HTTP/2.
 const (
-	promotedBytes = 16 << 10           // what a promoted stream sends
-	maxOvertaken  = 16 * promotedBytes // what other streams send until the longest waiting one is promoted
-	shortOutput   = 1 << 10            // output that waits for no turn of its own
+	promotedBytes = 16 << 10           // bytes that a stream may send while promoted
+	maxOvertaken  = 16 * promotedBytes // bytes that other streams may send before the longest waiting stream is promoted
+	shortOutput   = 1 << 10            // streams with at most this much output are promoted along with it
 )
 
-// quic-go does not report when it has sent a short response that it took at once. So each is promoted after
-// leftoverAge, or when maxLeftovers have followed it. That has no effect if it was sent.
+// quic-go accepts a short response at once, and does not report when it has actually sent it. So each such leftover is
+// promoted after leftoverAge, or once maxLeftovers newer ones exist. Promotion has no effect if the response was
+// already sent.
 const (
 	leftoverAge  = 5 * time.Second
 	maxLeftovers = 128
@@ -31,7 +32,7 @@ type priority struct {
 	incremental bool
 }
 
-var defaultPriority = priority{3, true} // of quic-go
+var defaultPriority = priority{3, true} // quic-go's default
 
 // promote lets a stream alternate with the most urgent ones.
 func promote(s sender) { s.SetPriority(0, true) }
@@ -50,8 +51,8 @@ func (s *Stream) applyPriority() {
 	}
 }
 
-// MayBeOvertaken reports whether priorities can explain that the output waits. If a promoted stream waits, the cause is
-// the client.
+// MayBeOvertaken reports whether the stream's output may be waiting only because more urgent streams go first. If a
+// promoted stream waits, the client is the cause.
 func (s *Stream) MayBeOvertaken() bool {
 	return s.conn.prioritized && s.writing > 0 && s.promoted.Load() <= 0
 }

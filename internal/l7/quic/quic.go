@@ -57,11 +57,11 @@ type Options struct {
 	// Generated reports whether NewID generated an ID for this socket. If it is nil, short packets get
 	// no stateless reset.
 	Generated func(id [IDLength]byte, socket uint16) bool
-	// Steered: a BPF program delivers packets whose ID contains Number to this socket. Otherwise the
-	// sockets of an address choose their own numbers, and forward packets to each other.
+	// Steered means that a BPF program delivers packets whose ID contains Number to this socket. Otherwise the sockets
+	// of an address choose their own numbers, and forward packets to each other.
 	Steered bool
 	Number  uint16
-	// SocketOf returns the number in an ID; false: this node did not generate it.
+	// SocketOf returns the socket number in a connection ID, or false if this node did not generate the ID.
 	SocketOf func(id [IDLength]byte) (uint16, bool)
 	// Forwarded counts a packet that belongs to another socket, and was sent there or dropped.
 	Forwarded func(sent bool)
@@ -87,8 +87,9 @@ const (
 	connWindow        = 8 << 20
 )
 
-// A distant client needs larger windows, and gets them if the Budget has room when it connects. quic-go can neither shrink
-// a window nor enlarge that of a blocked connection, so the connection begins with the room for pausedStreams.
+// A distant client needs larger windows, and gets them if the Budget has room when it connects. quic-go can neither
+// shrink a window nor enlarge the window of a blocked connection, so the connection window starts large enough for
+// pausedStreams full streams.
 const maxStreamWindow, pausedStreams = 6 << 20, 16
 
 // maxControlStreams is the number of unidirectional streams of a client. HTTP/3 needs three; the

@@ -43,8 +43,8 @@ func (c *udpConn) resetIfShort(p packet) {
 	_ = c.send(reset, replySource(p.control), to) // the next packet causes another one
 }
 
-// replySource returns the control message that sends a reply from the destination of a packet;
-// It is nil if the socket has only one address.
+// replySource returns the control message that makes a reply leave from the address to which a packet was sent. It
+// returns nil if the socket has only one address.
 func replySource(control []byte) []byte {
 	if info := controlValue(control, unix.SOL_IP, unix.IP_PKTINFO); len(info) == unix.SizeofInet4Pktinfo {
 		return unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: [4]byte(info[8:])})

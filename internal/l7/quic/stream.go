@@ -16,7 +16,7 @@ import (
 
 // StreamUser receives the events of a stream.
 type StreamUser interface {
-	// Received delivers data, which is valid during the call. end: nothing follows.
+	// Received delivers data, which is valid only during the call. If end is set, no more data follows.
 	Received(p []byte, end bool)
 	// Writable reports that output which Flush could not send at once was sent.
 	Writable()
@@ -38,7 +38,7 @@ type Stream struct {
 
 	// Input. runRead sets the first two fields before it posts deliver, and then waits for resume.
 	input    []byte
-	inputErr error // io.EOF: input is the last part
+	inputErr error // io.EOF if input is the last part
 	resume   chan struct{}
 	paused   bool
 	retained int  // see Retain
@@ -47,10 +47,10 @@ type Stream struct {
 	// Output.
 	output     []byte // waits for Flush
 	direct     int    // bytes that Flush passed to quic-go since the last runWrite
-	writing    int    // bytes of the running runWrite; 0: none runs
+	writing    int    // size of the runWrite in progress, or 0 if there is none
 	sentAt     int64  // value of sent when runWrite began
 	writeBegan time.Duration
-	fast       bool // the last runWrite was long and ended soon
+	fast       bool // the last runWrite was large and finished quickly
 	closing    bool // the output ends after these bytes
 	closed     bool // the end was sent
 	sent       atomic.Int64
@@ -204,8 +204,8 @@ func (s *Stream) ID() uint64 { return uint64(s.receive.StreamID()) }
 // Unidirectional reports that the stream has no response.
 func (s *Stream) Unidirectional() bool { return s.send == nil }
 
-// Retain sets how many bytes of the input the user keeps in memory. The Budget counts them until the
-// next call, which has to be one with 0 at the end.
+// Retain sets how many input bytes the user keeps in memory. The Budget counts them until the next call, so the user
+// must call Retain(0) when it is done.
 func (s *Stream) Retain(n int) {
 	if n != s.retained {
 		s.conn.unread.add(int64(n - s.retained))

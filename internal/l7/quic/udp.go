@@ -26,14 +26,15 @@ type udpConn struct {
 	probes probeLimit
 	resets shortResets
 	burst  burst
-	// accepts filters the packets that GRO has joined to one with another connection ID. It may be nil.
+	// accepts decides whether to keep a packet that GRO has merged behind a packet with a different connection ID. It
+	// may be nil.
 	accepts func(id []byte, longHeader bool) bool
 	drops   func(source netip.Addr) bool // may be nil
 
 	// These fields belong to the goroutine that reads.
 	batch    *batch // nil while the socket is empty
 	lastFrom sockaddr
-	lastAddr *net.UDPAddr // the same address
+	lastAddr *net.UDPAddr // lastFrom as a net.UDPAddr
 }
 
 // packet is the payload of one UDP datagram, with its control messages: ECN and destination.
@@ -143,7 +144,7 @@ func (c *udpConn) send(data, control []byte, to *net.UDPAddr) error {
 	return nil
 }
 
-// write has the arguments and the result of sendmsg.
+// write holds the arguments and the result of sendmsg.
 type write struct {
 	header unix.Msghdr
 	vector unix.Iovec
@@ -174,7 +175,7 @@ const (
 	maxControl = 128      // bytes; an IPv4 packet on an IPv6 socket has the most, 120
 )
 
-// batch has the result of recvmmsg. Idle sockets have none.
+// batch holds the result of one recvmmsg call. Idle sockets hold no batch.
 type batch struct {
 	headers [batchSize]struct {
 		unix.Msghdr
@@ -185,11 +186,11 @@ type batch struct {
 	from    [batchSize]sockaddr
 	data    [batchSize][maxMessage]byte
 
-	count   int    // messages
-	at      int    // the message of the next packet
-	offset  int    // of that packet in it
-	segment int    // size of its packets
-	firstID []byte // destination of its first packet
+	count   int    // number of messages received
+	at      int    // index of the message that holds the next packet
+	offset  int    // offset of the next packet in that message
+	segment int    // size of the packets in that message
+	firstID []byte // destination connection ID of that message's first packet
 }
 
 var batches = sync.Pool{New: func() any { return new(batch) }}

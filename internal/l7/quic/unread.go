@@ -20,18 +20,20 @@ type unread struct {
 	// inFlight counts the sent bytes that await an acknowledgement. Only the trace reports that, too.
 	inFlight atomic.Int64
 
-	mu       sync.Mutex
-	streams  map[quicgo.StreamID]*unreadStream
-	nextID   [2]quicgo.StreamID // streams below were accepted; bidirectional and unidirectional ones
+	mu      sync.Mutex
+	streams map[quicgo.StreamID]*unreadStream
+	// nextID is the stream ID below which all streams have been accepted. Index 0 is for bidirectional streams, and 1
+	// for unidirectional streams.
+	nextID   [2]quicgo.StreamID
 	total    int64
 	reported int64
 	ended    bool
 }
 
-// unreadStream has the frames of a stream that were not read, by the block in which they end.
+// unreadStream counts a stream's unread frames, grouped by the block (unreadBlock bytes) in which each frame ends.
 type unreadStream struct {
-	blocks        []unreadFrames  // the first one has the offset read
-	first         [4]unreadFrames // memory of blocks for most streams
+	blocks        []unreadFrames  // blocks[0] contains the read offset
+	first         [4]unreadFrames // backing array for blocks, large enough for most streams
 	frames, peak  int64
 	bytes         int64
 	read, highest int64 // offsets
@@ -43,7 +45,7 @@ type unreadFrames struct{ frames, bytes int32 }
 const (
 	streamCost  = 8 << 10 // the goroutine that reads, and its first buffer
 	entryCost   = 128     // a frame in the index of a stream, which does not shrink
-	smallFrame  = 128     // shorter frames take their length and frameCost, others a packetCost
+	smallFrame  = 128     // a shorter frame costs its length plus frameCost; any other costs packetCost
 	frameCost   = 96
 	packetCost  = 1664
 	chargeStep  = 64 << 10 // smaller changes do not reach the budget, so most requests take no common lock
