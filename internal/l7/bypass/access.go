@@ -7,7 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// futileDenials notes the filters access whose deny only seems to close a network.
+// futileDenials adds a note for each access filter whose deny list appears to block a network that its allow list still
+// lets through.
 func (s *search) futileDenials(filters []config.FilterSpec) {
 	for i := range filters {
 		f := &filters[i]
@@ -23,8 +24,9 @@ func (s *search) futileDenials(filters []config.FilterSpec) {
 	}
 }
 
-// allowedInDenied returns an allowed network within a denied one that is no exception to a wider allowed one. Beside allow,
-// such a denial changes nothing. That of all addresses only repeats the default.
+// allowedInDenied returns an allowed network that lies within a denied network, such as 10.1.0.0/16 within 10.0.0.0/8.
+// Such a denial has no effect, because an allow list already rejects what it does not name. Denials that make an
+// exception to a wider allowed network are skipped. So is a denial of all addresses, which only repeats the default.
 func allowedInDenied(allow, deny []netip.Prefix) (inner, outer netip.Prefix) {
 	allowed := map[netip.Prefix]bool{}
 	for _, p := range allow {

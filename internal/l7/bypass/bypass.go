@@ -4,9 +4,9 @@
 //
 //	notes, err := bypass.Find(configuration, files, builders)
 //
-// The package only guesses requests. The proxy's own route selection and filters decide where each one goes, so a note is never
-// wrong about its request, but some ways remain unfound. docs/decisions/0096-ways-around-guards.md
-// has the rules that separate mistakes from exceptions. The same guesses find redirects that loop (redirects.go).
+// The package guesses candidate requests, and runs them through the proxy's own route selection and filters. So a note
+// is never wrong about its request, but some bypasses may go unnoticed. docs/decisions/0096-ways-around-guards.md gives
+// the rules that separate mistakes from deliberate exceptions. The same guesses find redirect loops (redirects.go).
 package bypass
 
 import (
@@ -27,7 +27,7 @@ const (
 	baseSteps     = 100_000
 	stepsPerRoute = 50
 	maxNotes      = 100
-	maxHosts      = 4 // that each guard is tried with
+	maxHosts      = 4 // number of hosts with which each guard is tested
 )
 
 // Find returns a note for each way around a guard, and a fatal one for each redirect that leads nowhere.
@@ -75,7 +75,7 @@ type search struct {
 	builders map[string]stock.Builder
 	limits   h1.Limits
 	index
-	steps int // that remain
+	steps int // remaining budget of steps
 	notes config.Errors
 	err   error
 }
@@ -85,9 +85,9 @@ type outcome struct {
 	request
 	session   *l7.Session
 	authority h1.Authority
-	rule      *route.Rule // nil: the proxy responds with 400 or 404
-	named     route.Host  // the host of the routes that the request has, or zero
-	checks    []check     // that apply to the request
+	rule      *route.Rule // nil if the proxy responds with 400 or 404
+	named     route.Host  // the route host that the request matched, or zero
+	checks    []check     // the checks that apply to the request
 }
 
 // receive returns the outcome of a request without its route.

@@ -10,14 +10,14 @@ import (
 // guard is a part of the configuration that keeps some requests from backends.
 type guard struct {
 	kind     kind
-	route    *config.Route // nil: the guard is a filter of a listener
-	position int           // of route
-	match    *config.Match // the requests that it is about
-	pools    []string      // that it protects; search.stopped finds those of a listener
-	checks   []check       // those that kind authorizes requires
+	route    *config.Route // nil if the guard is a listener's filter
+	position int           // index of route among the routes
+	match    *config.Match // the requests that the guard applies to
+	pools    []string      // the protected pools; for a listener's filter, search.stopped finds them
+	checks   []check       // the checks that a request must pass, if kind is authorizes
 
-	filter     *config.FilterSpec // the only check, if that has conditions
-	exceptions *config.FilterSpec // filter without its when
+	filter     *config.FilterSpec // the guard's only check, if that check is conditional
+	exceptions *config.FilterSpec // a copy of filter with its when conditions removed
 }
 
 type kind int
@@ -95,7 +95,8 @@ func conditionalGuards(owner guard, filters []config.FilterSpec) (all []*guard) 
 	return all
 }
 
-// narrowed returns m with the keys of when. That is not their intersection, but a source of guesses.
+// narrowed returns m combined with the conditions that when sets. The result is not their exact intersection, and
+// serves only to guess requests.
 func narrowed(m, when config.Match) *config.Match {
 	m.Listener, m.Host, m.SNI = either(m.Listener, when.Listener), either(when.Host, m.Host), either(when.SNI, m.SNI)
 	m.Path, m.Method, m.Client = either(when.Path, m.Path), either(when.Method, m.Method), either(when.Client, m.Client)
@@ -129,8 +130,8 @@ func (g *guard) stops(o outcome) bool {
 	return o.rule != nil && (g.route == nil || o.rule.Config == g.route) && !slices.ContainsFunc(g.checks, skipped)
 }
 
-// lacking returns the names of the guard's checks that a request does not pass. There are none if its route has another kind of
-// authentication, such as a sign-on for the pages beside a token for the API.
+// lacking returns the names of the guard's checks that a request does not go through. It returns none if the request's
+// route uses another kind of authentication, for example single sign-on for the pages and a token for the API.
 func (g *guard) lacking(o outcome) (names []string) {
 	for _, c := range o.checks {
 		if !c.byAddress && !slices.ContainsFunc(g.checks, func(own check) bool { return own.name == c.name }) {

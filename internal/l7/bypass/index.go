@@ -12,16 +12,16 @@ import (
 
 // index finds the routes that concern a guard, so that 10 000 routes need no 50 million comparisons.
 type index struct {
-	listeners  []*config.Listener // with routes
+	listeners  []*config.Listener // the listeners that have routes
 	forwarding map[place][]*route.Rule
 	rewriting  map[place][]*route.Rule // by pool, and by host for all pools
-	hosts      map[string][]string     // the first ones of each pool
+	hosts      map[string][]string     // up to maxHosts hosts for each pool
 
 	indexed    map[*config.Listener]bool // the router has built its table
 	rewriters  map[*config.FilterSpec]l7.Filter
 	checks     map[*config.FilterSpec]check
 	conditions map[*config.FilterSpec]*route.Condition
-	sampled    map[string][]string // by path condition
+	sampled    map[string][]string // cached sample paths, by path condition
 }
 
 // place is a pool, a host and the first segment of a path.
@@ -71,7 +71,8 @@ func hostKeys(m *config.Match) []string {
 	return slices.Clip(m.Host)
 }
 
-// firstSegment finds it in a prefix, an exact path, or a pattern that begins with it.
+// firstSegment extracts the first path segment from a prefix, an exact path, or a pattern that begins with a literal
+// segment.
 var firstSegment = regexp.MustCompile(`^(?:=?/([^/%]+)(?:/.*)?|~\^/([\w-]+)(?:\(/\|\$\)|/(?:[^|?*{][^|]*)?))$`)
 
 func segmentKeys(m *config.Match) (keys []string) {

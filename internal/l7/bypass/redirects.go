@@ -81,7 +81,8 @@ func (s *search) follow(first *route.Rule, r request) (message, hint string) {
 
 func (r request) location() string { return string(r.listener.Protocol) + "://" + r.host + r.path }
 
-// isDeadEnd reports whether the proxy skips a route for a request without a route, and no other guess would have found one.
+// isDeadEnd reports whether a request found no route because the proxy skipped a redirect to itself, and no other
+// guessed request would have found a route either.
 func (s *search) isDeadEnd(skipped *route.Rule, o outcome) bool {
 	if !skipped.IsOn(o.listener.Name) || skipped.Mismatch(o.session, o.authority) != "redirect" {
 		return false

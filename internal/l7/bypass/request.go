@@ -16,12 +16,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// request is a guess.
+// request is a guessed request that the search runs through the router.
 type request struct {
 	listener           *config.Listener
 	client             netip.Addr
 	method, host, path string
-	serverName         string // "": host
+	serverName         string // "" means the same as host
 	query              string // with its "?"
 	header             l7.Header
 }

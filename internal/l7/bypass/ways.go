@@ -15,8 +15,9 @@ import (
 
 // Each method of this file tries one way around a guard, and reports at most one request for it.
 
-// similarPaths tries the names beside a prefix. Rails serves /admin.json for /admin, Django /admin for /admin/, and Express
-// and IIS ignore the case. A pattern or an exact path states where it ends.
+// similarPaths tries paths that resemble a guarded prefix. Rails serves /admin.json for /admin, Django serves /admin
+// for /admin/, and Express and IIS ignore case. Patterns and exact paths are skipped, because they state where they
+// end.
 func (s *search) similarPaths(g *guard) {
 	if g.kind == selects {
 		return
@@ -50,8 +51,8 @@ func names(r *config.Route, path string) bool {
 
 var writes = []string{"DELETE", "POST", "PUT", "PATCH"}
 
-// otherMethods tries the methods that a guard omits. Reading may be public where writing is not, and a list of refused
-// methods is complete, except that HEAD is a GET.
+// otherMethods tries the methods that a guard omits. It does not report unguarded reads, which may be public on
+// purpose. A list of rejected methods is taken as complete, except that guarding GET should also guard HEAD.
 func (s *search) otherMethods(g *guard) {
 	if g.kind == selects || len(g.match.Method) == 0 {
 		return
@@ -93,8 +94,8 @@ func namesHosts(m *config.Match) bool {
 	return named(m.Conditions) || slices.ContainsFunc(m.Not, named)
 }
 
-// otherPaths tries a path that no route names, for each host that has pools for some paths. A server of nginx responds with 404,
-// while here the request continues to the default of all hosts.
+// otherPaths tries a path that no route names, for each host that has pools for only some paths. An nginx server block
+// would respond with 404, whereas here the request falls through to the default route for all hosts.
 func (s *search) otherPaths() {
 	tried := map[string]bool{}
 	for _, own := range s.config.Routes {
@@ -280,8 +281,9 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 	return outcome{}, ""
 }
 
-// isElsewhere reports whether a guarded request is for another resource than the one that the route open sends its path to.
-// The guard for /app/admin protects /admin of the backends if /app is stripped, and a refusal protects the pool behind it.
+// isElsewhere reports whether a guarded request reaches a different resource than the route open does with the same
+// path. For example, if /app is stripped, the guard for /app/admin protects the backends' /admin. A rejecting route
+// protects the pool of the next route that matches.
 func (s *search) isElsewhere(guarded outcome, open *route.Rule) bool {
 	for _, r := range s.router.Rules[guarded.rule.Position:] {
 		s.steps--
@@ -336,7 +338,7 @@ func rewrittenPaths(r *config.Route) (paths []string) {
 	return paths
 }
 
-// stopped returns some requests for these paths that the guard gets.
+// stopped returns sample requests for these paths that the guard intercepts.
 func (s *search) stopped(g *guard, paths []string) (all []request) {
 	r, ok := s.requestFor(g.match)
 	if !ok || s.steps < 0 {

@@ -11,12 +11,12 @@ import (
 type breaker struct {
 	score  atomic.Int64 // a failure adds failurePoints, a success subtracts one
 	out    atomic.Bool
-	report func(error) // nil if the device is used again
+	report func(error) // called with the error, or with nil when the device is back in use
 	test   func() error
 
 	mu     sync.Mutex // guards the fields below, and keeps the reports in order
 	rest   time.Duration
-	back   time.Time // when the device was used again
+	back   time.Time // when the device last came back into use
 	next   *time.Timer
 	closed bool
 }
@@ -25,7 +25,7 @@ const (
 	failurePoints = 4
 	maxPoints     = 5 * failurePoints
 
-	// The rest doubles each time, unless the device worked for longer than that.
+	// The rest period doubles each time, unless the device worked for longer than that period in between.
 	minRest = 30 * time.Second
 	maxRest = time.Hour
 )

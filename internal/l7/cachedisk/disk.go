@@ -1,14 +1,14 @@
 // Package cachedisk lets the HTTP cache grow beyond memory and survive a reboot, without a slow or failing disk ever
-// stopping a request. It stores records in one preallocated file per device. It contains neither HTTP nor the index:
-// the caller keeps the places of the records in memory.
+// blocking a request. It stores records in one preallocated file per device. It knows nothing of HTTP and has no index:
+// the caller keeps each record's position in the file, called its place, in memory.
 //
 // The file is a ring of segments:
 //
 //	header, for the caller │ segment │ segment │ …
 //	                       └ records │ table of the records
 //
-// A process writes records in batches to a segment of its own, each time with the table, from
-// which Disk.Tables finds them after a restart of the host.
+// Each process writes records in batches to its own segment, and rewrites the segment's table with every batch.
+// Disk.Tables uses these tables to find the records after a reboot.
 //
 // No call waits for the device: reads and writes run on goroutines of this package, their
 // number is bounded, and a call that finds no free one fails at once. A record has a checksum,
@@ -32,7 +32,7 @@ import (
 )
 
 const (
-	// Unit is the alignment of records. A place counts in units.
+	// Unit is the alignment of records, in bytes. A place is a file offset divided by Unit.
 	Unit = 1 << 10
 
 	// HeaderSize is the part of the file that the caller uses by ReadHeader and WriteHeader.
@@ -48,10 +48,10 @@ const (
 	// MaxRecord is the size of the largest record.
 	MaxRecord = 1 << 20
 
-	// maxReads is how many reads run at once. A hung device blocks so many kernel threads.
+	// maxReads limits concurrent reads, and thereby the number of kernel threads that a hung device can block.
 	maxReads = 64
 
-	// firstRead is what the first read of a record gets. Longer ones need a second.
+	// firstRead is how many bytes the first read of a record fetches. Longer records need a second read.
 	firstRead = 16 << 10
 )
 
@@ -70,7 +70,7 @@ type File interface {
 	Sync() error // returns when the device has the written data
 }
 
-// OSFile is a File whose Sync leaves out the time of the change, which nothing reads.
+// OSFile is a File whose Sync uses fdatasync, which skips the modification time because nothing reads it.
 type OSFile struct{ *os.File }
 
 // Sync returns when the device has the written data.
@@ -83,8 +83,8 @@ func (f OSFile) Sync() error {
 
 // Options configures Open. The functions are called on goroutines of the package.
 type Options struct {
-	Size    int64         // of the file
-	Timeout time.Duration // after which a read fails
+	Size    int64         // file size in bytes
+	Timeout time.Duration // time after which a read fails
 
 	// Next returns the next number of a sequence that all processes share. It selects the
 	// segment to write.
@@ -95,7 +95,7 @@ type Options struct {
 	Report func(error)
 }
 
-// Disk is the handle of one process.
+// Disk is one process's handle on a cache file.
 type Disk struct {
 	file    File
 	options Options
@@ -119,13 +119,13 @@ type Event int
 const (
 	Reads      Event = iota // records that were read
 	Damaged                 // places without a valid record
-	Busy                    // reads that found maxReads others
+	Busy                    // reads rejected because maxReads were already running
 	Slow                    // reads that exceeded their time
 	Failed                  // reads and writes that the device refused
 	Writes                  // records that were written
 	Dropped                 // records that were not written, or a whole batch of them
-	ReadBytes               // of records
-	WriteBytes              // of records, tables and padding
+	ReadBytes               // bytes read for records
+	WriteBytes              // bytes written for records, tables and padding
 	events
 )
 
@@ -163,9 +163,9 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func checksum(record []byte) uint32 { return crc32.Checksum(record[4:], castagnoli) }
 
-// Read reads the record at a place and passes it to done, on another goroutine. It reports
-// false, and does not call done, if the device is out of use or busy. The hash is that of
-// Batch.Add; the caller has to compare the rest of the key.
+// Read reads the record at a place and passes it to done, on another goroutine. It returns false, and does not call
+// done, if the device is out of use or busy. hash is the value that was passed to Batch.Add; the caller must compare
+// the rest of the key.
 func (d *Disk) Read(hash, place uint64, done func([]byte, error)) bool {
 	if d.Out() {
 		return false

@@ -19,7 +19,7 @@ type entry struct {
 	hash  uint64
 	place uint32 // relative to the segment, in units
 	label uint32 // see Batch.Label
-	size  uint32 // only in a batch
+	size  uint32 // set only while the entry is in a Batch
 }
 
 const (
@@ -28,8 +28,8 @@ const (
 	entrySize   = 16
 	maxEntries  = (tableSize - tableHeader) / entrySize
 
-	// firstTableRead has the tables of segments whose records are larger than 65 KiB on
-	// average. Others need a second read.
+	// firstTableRead is how many bytes the first read of a table fetches. That covers the whole table if the segment's
+	// records average more than 65 KiB. Longer tables need a second read.
 	firstTableRead = 4 << 10
 )
 
@@ -54,7 +54,8 @@ func (t *table) encode() []byte {
 	return p
 }
 
-// readTable reads the table of a segment. ErrDamaged: it has none of this owner.
+// readTable reads a segment's table. It returns ErrDamaged if the segment has no valid table with this cache's owner
+// number.
 func (d *Disk) readTable(segment uint64) (table, error) {
 	p := make([]byte, firstTableRead, tableSize)
 	if _, err := d.file.ReadAt(p, tableStart(segment)); err != nil {
@@ -86,8 +87,10 @@ func (d *Disk) readTable(segment uint64) (table, error) {
 // Record is a record that a table lists.
 type Record struct {
 	Hash, Place uint64
-	Sequence    uint64 // of its segment: of two records with the same hash, the higher one is newer
-	Label       uint32 // see Batch.Label
+	// Sequence is the sequence number of the record's segment. If two records have the same hash, the record with the
+	// higher number is newer.
+	Sequence uint64
+	Label    uint32 // see Batch.Label
 }
 
 // SegmentOf returns the number of the segment with a place.

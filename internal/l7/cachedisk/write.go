@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// batches is how many batches exist. Records that find none are dropped, so a slow
-	// device keeps neither memory nor the eviction.
+	// batches is how many batches exist. Records are dropped while no batch is free, so a slow device neither ties up
+	// memory nor delays eviction.
 	batches = 2
 
 	// queueLength has room for all batches, and for functions of the caller.
@@ -70,9 +70,9 @@ func (b *Batch) Add(hash uint64, size int) []byte {
 // Label attaches a number to the record that was added last. Disk.Tables returns it.
 func (b *Batch) Label(label uint32) { b.records[len(b.records)-1].label = label }
 
-// Write passes the batch to the device and does not wait for it. On another goroutine, it first calls
-// before, which can reject the batch. In the end, it calls written for each record that can be read:
-// the first one that was added has the number 0.
+// Write queues the batch for the device and returns at once. The writing goroutine first calls before, which can reject
+// the batch by returning false. Afterwards it calls written for each record that is now readable. n numbers the records
+// from 0, in the order in which they were added.
 func (b *Batch) Write(before func() bool, written func(n int, hash, place uint64)) {
 	b.before, b.written = before, written
 	if len(b.records) == 0 || !b.disk.Queue(b.write) {
@@ -184,7 +184,7 @@ func (d *Disk) write(p []byte, at int64) error {
 	return err
 }
 
-// begin takes the oldest segment and reports what it has.
+// begin opens the oldest segment for writing, and reports its old records to Options.Replaced.
 func (d *Disk) begin() error {
 	sequence := d.options.Next()
 	number := sequence % d.Segments()

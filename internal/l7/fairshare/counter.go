@@ -17,14 +17,14 @@ type Counter struct {
 	connections map[Client]int
 }
 
-// reserveShare is the divisor of the free reserve that gives the share of a network. The shares
-// shrink with the reserve, so that a reserve of 256 lasts for more than 50 networks.
+// Once the limit is reached, a network may hold up to 1/reserveShare of the free reserve. The shares shrink with the
+// reserve, so a reserve of 256 lasts for more than 50 networks.
 const reserveShare = 16
 
 // Acquire counts a use and returns true, if the client may have it. Call Release at its end.
 //
-// If fewer connections than the limit have all uses, another connection gets one from the first half
-// of the reserve, even if its network has many.
+// If fewer than limit connections hold all the uses, a connection without any gets one from the first half of the
+// reserve, even if its network already holds many.
 func (n *Counter) Acquire(c Client, limit int) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

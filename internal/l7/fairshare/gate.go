@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// ErrFull reports that a Gate has too many waiters, and that no client has more of them.
+// ErrFull reports that a Gate's queue is full, and that no other client has more waiters in it than this client.
 var ErrFull = errors.New("the client has used its share of the queue")
 
 // Gate is a semaphore whose waiters are in a Queue. It is safe for concurrent use.
@@ -18,7 +18,7 @@ type Gate struct {
 	used    int
 	waiting Queue[waiter]
 
-	isStanding bool      // a waiter has needed standingAfter, and the queue has not been empty since
+	isStanding bool      // a waiter has waited for standingAfter, and the queue has not been empty since
 	since      time.Time // when the current shortWait began
 	served     int       // waiters that have got a slot in that period
 	lastServed int       // the same for the period before

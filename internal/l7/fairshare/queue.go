@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// Queue returns its entries by round robin: among networks, and among the connections of a network.
-// The entries of a connection keep their order. So an entry waits for one entry of each other client,
-// however many they have.
+// Queue returns its entries by round robin, first among networks and then among the connections of a network. Each
+// connection's entries keep their order. So an entry waits for one entry from each other client, however many those
+// clients have queued.
 //
-// The zero value is an empty queue. It must not be copied, and is not safe for concurrent use. Only
-// the time of Add depends on the number of entries.
+// The zero value is an empty queue. It must not be copied, and is not safe for concurrent use. All methods but Add take
+// constant time.
 type Queue[T any] struct {
 	root        node[T]
 	networks    map[netip.Addr]*node[T]
@@ -28,7 +28,7 @@ type Entry[T any] struct {
 type node[T any] struct {
 	parent, first, next, prev *node[T]
 
-	entries int           // in its subtree
+	entries int           // number of entries in the subtree
 	since   time.Duration // when it became the last child of its parent
 	client  Client
 	entry   *Entry[T]
@@ -105,7 +105,8 @@ func (q *Queue[T]) First() *Entry[T] {
 	return q.root.first.first.first.entry
 }
 
-// Pop removes the first entry, whose client then is the last one. It returns nil if the queue is empty.
+// Pop removes and returns the first entry, and moves its client to the back of the round. It returns nil if the queue
+// is empty.
 func (q *Queue[T]) Pop(now time.Duration) *Entry[T] {
 	e := q.First()
 	if e == nil {
@@ -118,8 +119,8 @@ func (q *Queue[T]) Pop(now time.Duration) *Entry[T] {
 	return e
 }
 
-// Turn returns since when the network and the connection of the first entry wait for their turn. An
-// owner of several queues compares them by these times. The queue must not be empty.
+// Turn returns the times at which the first entry's network and connection began to wait for their turn. A caller with
+// several queues compares them by these times. The queue must not be empty.
 func (q *Queue[T]) Turn() (network, connection time.Duration) {
 	return q.root.first.since, q.root.first.first.since
 }

@@ -6,10 +6,11 @@
 //	group, n, err := handover.Decode(text, fds) // in the new one, followed by Group.Check
 //
 // The types are a wire format between two builds. A changed meaning needs a new version in format.go, and golden files
-// prove that the earlier ones are still read. Text of peers is []byte, because encoding/json replaces invalid UTF-8.
-// Times are durations, because the loops of two processes have different clocks.
+// prove that earlier versions can still be read. Text that comes from peers is []byte, because encoding/json replaces
+// invalid UTF-8. Times are durations, because the event loops of two processes have different clocks.
 //
-// A Group has the keys of its TLS connections. It must reach no log, no file and no process but the receiver.
+// A Group contains the keys of its TLS connections. Never write it to a log or a file, or send it to any process but
+// the receiver.
 package handover
 
 import (
@@ -26,18 +27,18 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// Group is the unit that moves: the connections of clients and to backends that exchanges join. It has several clients
-// only if they share HTTP/2 connections to backends.
+// Group is the unit of a handover: client and backend connections that must move together because exchanges link them.
+// It contains several clients only if they share HTTP/2 backend connections.
 type Group struct {
 	Clients   []Client   `json:"clients"`
 	Backends  []Backend  `json:"backends,omitempty"`
 	Exchanges []Exchange `json:"exchanges,omitempty"`
 
-	// Binding has the objects of this process that serve the group. Only package server uses it.
+	// Binding holds the objects that serve the group in this process. Only package server uses it.
 	Binding any `json:"-"`
 }
 
-// Socket is a connection below HTTP.
+// Socket is the transport state of a connection, below HTTP.
 type Socket struct {
 	FD     int            `json:"-"`
 	Unsent []byte         `json:"unsent,omitempty"` // ciphertext if TLS is set
@@ -50,45 +51,50 @@ type Client struct {
 	Listener string         `json:"listener"`
 	Peer     netip.AddrPort `json:"peer"`
 	Local    netip.AddrPort `json:"local"`
-	Bind     netip.AddrPort `json:"bind,omitzero"` // of the listener, when it last had the address of the connection
-	Counted  Counted        `json:"counted,omitzero"`
-	Drains   bool           `json:"drains,omitempty"` // its row has another owner, or its address another listener
-	Opened   int64          `json:"-"`                // Unix time in ns, see envelope; 0: unknown
+	// Bind is the listener's bind address at the last time that it covered the connection's address.
+	Bind    netip.AddrPort `json:"bind,omitzero"`
+	Counted Counted        `json:"counted,omitzero"`
+	// Drains is set if the connection's row now has another owner, or its address now belongs to another listener.
+	Drains bool  `json:"drains,omitempty"`
+	Opened int64 `json:"-"` // Unix time in ns, or 0 if unknown; see envelope
 
 	H1    *ClientH1 `json:"h1,omitempty"`
 	H2    *ClientH2 `json:"h2,omitempty"`
 	Relay *Relay    `json:"relay,omitempty"`
 }
 
-// Counted is a connection in the limits of the node. The counts belong to the sender until the receiver serves it.
+// Counted records how a connection is counted against the node's connection limits. The counts belong to the sender
+// until the receiver serves the connection.
 type Counted struct {
 	Total    quota.Use `json:"total"`
 	Listener quota.Use `json:"listener"`
 	Client   quota.Use `json:"client"`
 	Process  int       `json:"process"`
-	Memory   uint64    `json:"memory"` // identifies the memory with the counts
+	Memory   uint64    `json:"memory"` // identifies the shared memory that holds the counts
 }
 
 // ClientH1 is the HTTP/1 side of a client.
 type ClientH1 struct {
-	Requests uint32        `json:"requests,omitempty"`  // so far, with the current one
+	Requests uint32        `json:"requests,omitempty"`  // requests so far, including the current one
 	Unread   []byte        `json:"unread,omitempty"`    // input that is not parsed yet
-	IdleLeft time.Duration `json:"idle_left,omitempty"` // until an idle connection closes; 0: the whole timeout
+	IdleLeft time.Duration `json:"idle_left,omitempty"` // time until an idle connection closes; 0 means the whole timeout
 	Current  *RequestH1    `json:"current,omitempty"`   // nil between requests
 }
 
 // RequestH1 is the framing of the current request and its response.
 type RequestH1 struct {
-	Body       h1.BodyState `json:"body"`
-	Chunked    bool         `json:"chunked,omitempty"` // at most one of these four is set, after the head of the response
-	HasLength  bool         `json:"has_length,omitempty"`
-	UntilClose bool         `json:"until_close,omitempty"`
-	NoBody     bool         `json:"no_body,omitempty"`
-	BodyLeft   int64        `json:"body_left,omitempty"` // with HasLength
-	IsLast     bool         `json:"last,omitempty"`      // the connection closes after the response
+	Body h1.BodyState `json:"body"`
+	// Chunked and the next three fields give the response's framing once its head is sent. At most one of them is set.
+	Chunked    bool  `json:"chunked,omitempty"`
+	HasLength  bool  `json:"has_length,omitempty"`
+	UntilClose bool  `json:"until_close,omitempty"`
+	NoBody     bool  `json:"no_body,omitempty"`
+	BodyLeft   int64 `json:"body_left,omitempty"` // body bytes left, if HasLength is set
+	IsLast     bool  `json:"last,omitempty"`      // the connection closes after the response
 }
 
-// ClientH2 is the HTTP/2 side of a client. Streams without an exchange only send or discard their rest.
+// ClientH2 is the HTTP/2 state of a client connection. Streams without an exchange only send or discard their remaining
+// data.
 type ClientH2 struct {
 	Conn         *h2.State     `json:"conn"`
 	IdleFor      time.Duration `json:"idle_for,omitempty"`
@@ -101,7 +107,7 @@ type Relay struct {
 	Socket      Socket        `json:"socket,omitzero"`
 	Backend     BackendID     `json:"backend"`
 	IdleTimeout time.Duration `json:"idle_timeout"`
-	IdleLeft    time.Duration `json:"idle_left,omitempty"` // 0: the whole timeout
+	IdleLeft    time.Duration `json:"idle_left,omitempty"` // 0 means the whole timeout
 	Age         time.Duration `json:"age"`
 	BytesIn     int64         `json:"in,omitempty"` // from the client, so far
 	BytesOut    int64         `json:"out,omitempty"`
@@ -127,20 +133,22 @@ type Backend struct {
 
 // BackendH1 is the HTTP/1 side of a backend.
 type BackendH1 struct {
-	Body       *h1.BodyState `json:"body,omitempty"`        // of the response; nil before its head, and in a tunnel
-	UntilClose bool          `json:"until_close,omitempty"` // that body ends with the connection
-	Chunked    bool          `json:"chunked,omitempty"`     // the body of the request is
+	// Body is the state of the response body. It is nil before the response head, and in a tunnel.
+	Body       *h1.BodyState `json:"body,omitempty"`
+	UntilClose bool          `json:"until_close,omitempty"` // the response body ends when the connection closes
+	Chunked    bool          `json:"chunked,omitempty"`     // the request body is chunked
 	Method     []byte        `json:"method"`                // as the backend got it
-	Upgrade    bool          `json:"upgrade,omitempty"`     // the backend got such a field
+	Upgrade    bool          `json:"upgrade,omitempty"`     // the request to the backend had an Upgrade header
 }
 
-// BackendH2 is the HTTP/2 side of a backend. gRPC servers count PINGs, so their numbers move too.
+// BackendH2 is the HTTP/2 state of a backend connection. gRPC servers count PINGs, so the PING counters are handed over
+// too.
 type BackendH2 struct {
 	Conn       *h2.State     `json:"conn"`
 	SilentFor  time.Duration `json:"silent_for,omitempty"`
-	Pings      int           `json:"pings,omitempty"`       // since the last HEADERS or DATA frame
-	PingAge    time.Duration `json:"ping_age,omitempty"`    // of the last one
-	PingOpened int           `json:"ping_opened,omitempty"` // streams that were opened by then
+	Pings      int           `json:"pings,omitempty"`       // PINGs since the last HEADERS or DATA frame
+	PingAge    time.Duration `json:"ping_age,omitempty"`    // time since the last PING
+	PingOpened int           `json:"ping_opened,omitempty"` // streams opened up to the last PING
 }
 
 // Sockets returns the sockets of the group, in the order in which their descriptors are sent.

@@ -5,10 +5,10 @@ import "github.com/cirque-lb/lb/internal/stats"
 // Obstacle is the reason why a connection stays in its worker.
 type Obstacle uint8
 
-// The obstacles before HTTP3 can pass, and the worker tries again.
+// The obstacles listed before HTTP3 are temporary, so the worker tries again later.
 const (
 	None    Obstacle = iota
-	Busy             // it is in a handshake, a queue or another short step, or its group exceeds MaxGroupBytes
+	Busy             // the connection is in a handshake, a queue or another short step, or its group exceeds MaxGroupBytes
 	Filter           // a filter transforms a body, runs off the loop, or has state for a later phase
 	Cache            // the cache sends the response
 	Shared           // its backend connection carries a request that cannot move, or is bound by NTLM or Negotiate
@@ -19,7 +19,7 @@ const (
 	TLS             // crypto/tls protects the records
 	Node            // the client is another node, which reconnects
 	ListenerChanged // its listener is gone, has another protocol, or no longer accepts its certificate
-	Rejected        // by the receiver, or a step of its handover has failed
+	Rejected        // the receiver rejected it, or a step of its handover failed
 	NoWorker        // there is no receiver
 )
 

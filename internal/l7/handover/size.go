@@ -9,9 +9,10 @@ import (
 // The sender estimates the size of a group before it copies anything. The estimate must include each part whose length a peer
 // controls. HPACK lets a client repeat a field almost for free, so the state can be far larger than the memory that it had.
 
-// MaxGroupBytes returns the bound of that estimate in a worker with this limit and use of memory, all in bytes. On its way
-// into a message, a group takes up to ten times its size. It may take the memory up to 80 % of the limit, where no client is
-// affected yet: shared backend connections can join all gRPC streams of a thread into one group.
+// MaxGroupBytes returns the largest estimated size that a group may have, given the worker's memory limit and current
+// use, all in bytes. While it is encoded into a message, a group takes up to ten times its size. That may raise memory
+// use to 80 % of the limit, where no client is affected yet. The bound is generous because shared backend connections
+// can join all of a thread's gRPC streams into one group.
 func MaxGroupBytes(limit, used int64) int {
 	free := limit/100*80 - used
 	return int(min(max(free/10, limit/32, 4<<20), 32<<20))

@@ -43,14 +43,14 @@ func (m *Watcher) CloseReason(client netip.Addr) lb.Reason {
 	return lb.Draining
 }
 
-// Holder is a client connection with its requests. On a connection of a trusted proxy, it is the
-// requests of one network.
+// Holder is a client connection together with its requests. On a connection from a trusted proxy, the requests of each
+// client network form a separate Holder.
 type Holder struct {
 	Client fairshare.Client
 	Bytes  int64 // estimated
 }
 
-// networkBytes has the estimated memory of each client network.
+// networkBytes maps each client network to its estimated memory use.
 type networkBytes map[netip.Addr]int64
 
 // HeldByNetwork adds up the bytes of the holders of each client network.
@@ -84,8 +84,8 @@ func (held networkBytes) Large() map[netip.Addr]bool {
 	return large
 }
 
-// Victims selects holders with a fraction of all bytes, as far as large networks have them. It cuts
-// these networks to a common size, and begins with their largest holders.
+// Victims selects holders that together account for the given fraction of all bytes, as far as the large networks hold
+// that much. It cuts those networks down to a common size, starting with their largest holders.
 func (held networkBytes) Victims(holders []Holder, fraction float64) map[fairshare.Client]bool {
 	total, fair := held.total(), held.fairShare()
 	keep := max(MinLargeClient, total/closeShare, held.sizeAfterCut(int64(float64(total)*fraction)))
@@ -100,7 +100,8 @@ func (held networkBytes) Victims(holders []Holder, fraction float64) map[fairsha
 	return victims
 }
 
-// sizeAfterCut returns the size above which the networks hold excess bytes together.
+// sizeAfterCut returns the size to which the largest networks must be cut to free excess bytes. For example, to free 6
+// from networks of 10, 6 and 2, it returns 5.
 func (held networkBytes) sizeAfterCut(excess int64) (size int64) {
 	var sum, count int64
 	for _, n := range slices.Backward(slices.Sorted(maps.Values(held))) {

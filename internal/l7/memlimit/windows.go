@@ -9,7 +9,7 @@ import (
 // eighth of the limit for all, and a quarter of that for one client network.
 const (
 	windowsShare, networkShare = 8, 4
-	maxWindows                 = 1000 << 20 // the window of a connection ends at 2 GiB, and one to a backend begins with 1
+	maxWindows                 = 1000 << 20 // a connection window cannot exceed 2 GiB, and a backend connection starts with 1 GiB
 )
 
 type windows struct {

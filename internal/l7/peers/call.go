@@ -17,7 +17,7 @@ const CallWait = time.Second
 // nodesHost is the host in requests between nodes that are not for a URL.
 const nodesHost = "cache.invalid"
 
-// Field is the field of requests and responses between nodes that has their content.
+// Field is the header that carries the content of requests and responses between nodes.
 const Field = "cirque-cache"
 
 // nodeCallRoute has the timeouts of messages between nodes.
@@ -25,8 +25,8 @@ var nodeCallRoute = &engine.Route{Route: stock.Route{Route: l7.Route{Name: "rout
 	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait}, Retry: new(config.Retry),
 }}}
 
-// Call sends a message to another node, whose handler for the method gets text. done gets the text of the answer, or
-// ok false after a failure or CallWait. It may run before Call returns.
+// Call sends a message to another node, which passes text to its handler for the method. done receives the answer, or
+// ok == false after a failure or after CallWait. done may run before Call returns.
 func (n *Node) Call(t *engine.Thread, method, text string, done func(answer string, ok bool)) {
 	req := &l7.Request{Method: method, Scheme: "https", Host: nodesHost, Target: "/", Version: l7.HTTP20}
 	req.Header.Add(Field, text)
@@ -59,12 +59,14 @@ func (c *nodeCall) SendHead(res *l7.Response, _ bool) {
 
 func (c *nodeCall) Done() { c.then(c.answer, c.ok) }
 
-// maxFailingTime is how long messages to a node must fail before it counts as down. Their number would not do: when one
-// worker of the node crashes, the messages of several threads fail at once, while its other workers serve.
+// maxFailingTime is how long messages to a node must keep failing before it counts as down. Counting failures would not
+// work: when one of the node's workers crashes, messages from several threads fail at once, although its other workers
+// still serve.
 const maxFailingTime = CallWait / 2
 
-// Delivery records the failures of messages to a node, for all threads. They belong to a cursor: the number of entries
-// that the node has confirmed. So a confirmation ends them, also one that another process has received.
+// Delivery records failed messages to a node, for all threads. Failures are tied to a cursor, which is the number of
+// entries that the node has confirmed. A confirmation advances the cursor and so clears the failures, even if another
+// process received it.
 type Delivery struct{ failures atomic.Pointer[failures] }
 
 type failures struct {

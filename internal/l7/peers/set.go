@@ -11,21 +11,21 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// Set has the nodes at one time. It never changes.
+// Set is an immutable snapshot of the cluster's nodes.
 type Set struct {
 	sharing state.CacheSharing
-	Nodes   []*Node // the owners of keys, with this node
+	Nodes   []*Node // the nodes that own keys, including this node
 	Peers   []*Node // the other nodes, also those that own nothing, and recent members
 	Owners  *balance.Rendezvous
 	tls     *nodeTLS
-	Former  []formerNodes // before the last changes, the latest first
+	Former  []formerNodes // the owners before each recent change, latest first
 }
 
 // Node is a node of the cluster.
 type Node struct {
 	Name     string
 	Backend  *engine.Backend // nil for this node
-	Delivery *Delivery       // of the messages that every peer must get
+	Delivery *Delivery       // tracks failures of the messages that every peer must get
 	late     atomic.Int32    // messages in a row without an answer, see NoteAnswer
 	until    time.Duration   // loop time until which a former member is a peer; 0 for a member
 }
@@ -36,7 +36,7 @@ const (
 	formerPeerTime = 30 * time.Second
 	// MaxFormerNodes is how many changes of the members a set remembers.
 	MaxFormerNodes = 4
-	// maxLateAnswers in a row make the other nodes avoid a node, until it is tried again.
+	// After maxLateAnswers unanswered messages in a row, a node is avoided until its next retry is due.
 	maxLateAnswers = 3
 )
 

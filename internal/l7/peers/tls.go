@@ -14,15 +14,15 @@ import (
 	"time"
 )
 
-// The nodes authenticate each other by TLS 1.3 with a key pair that each
-// derives from the key of the cluster. Both sides accept only this public key, or during a
-// rotation that of the other key. Names and dates in the certificates have no meaning.
+// Nodes authenticate each other by TLS 1.3, with a key pair that each derives from the cluster key. Both sides accept
+// only this public key or, during a key rotation, the public key derived from the other cluster key. Names and dates in
+// the certificates have no meaning.
 
 // nodeTLS has the TLS configurations for connections between nodes.
 type nodeTLS struct {
 	Client, server *tls.Config
-	digest         [32]byte // of the secrets
-	limits         [32]byte // by which the nodes hash the keys of limits; that of the current secret
+	digest         [32]byte // digest of the cluster secrets
+	limits         [32]byte // secret for hashing the keys of limits, derived from the current cluster secret
 }
 
 // NewNodeTLS derives the keys for connections between nodes from the secrets of the cluster. It fails without a secret.

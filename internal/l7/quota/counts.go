@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// Counts makes the keys of one user of a table, such as a filter. Clients cannot predict them.
+// Counts derives the table keys for one user of a Table, such as a filter. Clients cannot predict the keys.
 type Counts struct {
 	table *Table
 	seed  siphash.Key
@@ -74,9 +74,11 @@ func Private() (*Table, error) {
 // maxLoopDelay is how old the time of an event loop usually is at most.
 const maxLoopDelay = 10 * time.Millisecond
 
-// Reserve is Take for the time of an event loop. Another loop may have counted a request with a later time already.
-// So before a rejection for a short time, it reads the clock. If it has counted the request, the result is not positive:
-// it is the time of the request minus that at which the average rate would allow it.
+// Reserve is like Take, for callers that pass an event loop's cached time. Another loop may already have counted a
+// request with a later time, so Reserve reads the clock before it rejects a request by a small margin.
+//
+// A positive result is the time to wait. Otherwise the request was counted, and the result tells how early it was: -20
+// ms means 20 ms before the average rate would allow it.
 func (t *Table) Reserve(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
 	wait := t.take(key, at, interval, tolerance)
 	if wait > 0 && wait <= maxLoopDelay {

@@ -28,7 +28,7 @@ import (
 const (
 	layout = 0x6c62_7175_6f74_0003
 
-	ways         = 8       // entries that a key can have
+	ways         = 8       // number of entries in which a key can be stored
 	rateCount    = 1 << 18 // 4 MiB
 	useCount     = 1 << 19 // 4 MiB
 	counterCount = 1 << 15 // 2 MiB
@@ -46,31 +46,31 @@ const (
 
 // header is at the beginning of the memory.
 type header struct {
-	layout atomic.Uint64 // 0: the process with lockFormat is writing the seed
+	layout atomic.Uint64 // 0 until the process that holds lockFormat has written the seed
 	seed   [16]byte
 }
 
-// lockFormat is the offset of a lock, behind those of the processes.
+// lockFormat is the file offset of the lock for writing the header. It follows the per-process locks.
 const lockFormat = maxProcesses
 
-// Table is the memory as a process uses it.
+// Table is one process's view of the shared memory.
 type Table struct {
 	file      *os.File
 	header    *header
-	processes []atomic.Uint32 // 1: the counts in own may differ from 0
+	processes []atomic.Uint32 // 1 if that process's counts in owns may be non-zero
 	rates     []rate
 	uses      []atomic.Uint64
 	counters  []counter
 	visits    []atomic.Uint32
-	owns      []atomic.Uint32 // uses of each process, by index in uses
-	own       []atomic.Uint32 // those of this process
-	process   int             // -1: it has no place yet
+	owns      []atomic.Uint32 // each process's share of every count in uses
+	own       []atomic.Uint32 // this process's part of owns
+	process   int             // index in processes; -1 before join
 
-	started time.Time     // reference for the monotonic clock of Go
-	clock   time.Duration // that of the kernel at the same time, which all processes share
+	started time.Time     // reference point on Go's monotonic clock
+	clock   time.Duration // the kernel's monotonic clock, which all processes share, at started
 }
 
-// Create returns a new memory.
+// Create returns a new shared memory file.
 func Create() (*os.File, error) {
 	fd, err := unix.MemfdCreate("lbd-limits", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -165,7 +165,7 @@ func (t *Table) readClock() error {
 // formatTries bounds the wait for another process that is writing the header, in milliseconds.
 const formatTries = 1000
 
-// format writes the header of a new memory, and checks that of another one.
+// format writes the header if the memory is new, and otherwise checks its layout.
 func (t *Table) format() error {
 	for range formatTries {
 		switch have := t.header.layout.Load(); {
@@ -204,7 +204,7 @@ func (t *Table) setLock(at int, kind int16) error {
 	return errors.Join(closed, err)
 }
 
-// join takes the place of a process, after the uses of killed processes have ended.
+// join claims a free entry in processes, after releasing the uses of killed processes.
 func (t *Table) join() error {
 	t.process = -1
 	t.Collect()
@@ -220,8 +220,8 @@ func (t *Table) join() error {
 	return fmt.Errorf("all %d process entries are in use", maxProcesses)
 }
 
-// Collect ends the uses of all processes that were killed. With none, it takes a system call for each
-// live one.
+// Collect releases the uses of all processes that were killed. If none was, it costs one system call for each live
+// process.
 func (t *Table) Collect() {
 	for i := range t.processes {
 		if i != t.process && t.processes[i].Load() != 0 && t.lock(i) {

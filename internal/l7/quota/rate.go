@@ -40,8 +40,9 @@ func (t *Table) take(key uint64, at time.Time, interval, tolerance time.Duration
 	}
 }
 
-// Reaches counts an event, and reports whether it is the nth within a window that begins with the first one. The count then
-// starts again. n is below 2^20: the state is the end of the window, with the count in place of its last millisecond.
+// Reaches counts an event, and reports whether it is the nth in a window that begins with the first event. The count
+// then starts again. n must be below 2^20, because the entry stores the window's end in nanoseconds, with the count in
+// the low 20 bits (about a millisecond).
 func (t *Table) Reaches(key uint64, at time.Time, window time.Duration, n int) bool {
 	const countMask = 1<<20 - 1
 	now := int64(t.clock + at.Sub(t.started))

@@ -9,15 +9,13 @@ const (
 	countMask = 1<<countBits - 1
 )
 
-// Use is a counted use of a key. The zero value is that of a key without an entry, which is not
-// counted.
+// Use is one counted use of a key. The zero value means that the key found no free entry, so the use is not counted.
 type Use int32
 
 func (u Use) entry() int { return int(u) - 1 }
 
-// Acquire counts a use of a key, unless there are limit of them; 0: no limit. If ok is true, call
-// Release at the end of the use. Uses of a process that is killed end with the next call of
-// Collect.
+// Acquire counts a use of a key, unless the key already has limit uses. A limit of 0 means no limit. If ok is true,
+// call Release when the use ends. If a process is killed, the next call of Collect releases its uses.
 //
 // A key without a free entry is not counted. With 100,000 keys in use, one in 30,000 has none.
 func (t *Table) Acquire(key uint64, limit int) (use Use, ok bool) {
@@ -52,8 +50,8 @@ func (t *Table) Release(use Use) {
 	}
 }
 
-// TakeOver makes a use of another process one of this process, and returns it. The count of the key
-// stays the same at every moment. If the other process has ended, its use is counted again.
+// TakeOver transfers a use from another process to this process, and returns it. The key's count does not change at any
+// moment. If the other process has ended, the use is counted anew.
 func (t *Table) TakeOver(key uint64, use Use, from int) Use {
 	if use > 0 && use <= useCount && from >= 0 && from < maxProcesses {
 		i := use.entry()
@@ -90,8 +88,8 @@ func (t *Table) Uses(key uint64) int {
 
 func firstUse(key uint64) int { return int(key % (useCount / ways) * ways) }
 
-// useOf returns the index of the entry of a key, or else that of the first free one; -1: all are
-// used by other keys.
+// useOf returns the index of the key's entry, or else of the first free entry. It returns -1 if other keys occupy all
+// candidates.
 func (t *Table) useOf(key uint64) int {
 	first, free := firstUse(key), -1
 	for i := first; i < first+ways; i++ {

@@ -26,7 +26,8 @@ const (
 type Capture struct {
 	client bool
 
-	// From the key log. Each connection has a log of its own, because the client chooses the random that labels a line.
+	// These secrets come from the key log. Each connection has its own log, because lines are labelled with a random
+	// value that the client chooses.
 	clientSecret, serverSecret []byte // TLS 1.3
 	master                     []byte // TLS 1.2; in a resumption it comes from the session
 
@@ -35,8 +36,8 @@ type Capture struct {
 	peerHello []byte // the beginning of the peer's first message
 }
 
-// Server returns a copy of config for this connection. The keys of tickets protect its session tickets, unless config
-// wraps them itself.
+// Server returns a copy of config for this connection. Session tickets are encrypted with the keys in the tickets
+// configuration, unless config wraps sessions itself.
 func (c *Capture) Server(config, tickets *tls.Config) *tls.Config {
 	wrap, unwrap := config.WrapSession, config.UnwrapSession
 	if wrap == nil {
@@ -131,8 +132,8 @@ func (s sessionCache) Put(key string, session *tls.ClientSessionState) {
 	s.shared.Put(key, session)
 }
 
-// Received returns how many bytes of p crypto/tls may read now, and notes them. They end with the current record at the
-// latest: crypto/tls would keep the records that follow the handshake in its own buffer.
+// Received records the bytes of p that crypto/tls may read now, and returns their number. It stops at the end of the
+// current record, because crypto/tls would otherwise buffer records that follow the handshake.
 func (c *Capture) Received(p []byte) int {
 	if Missing(c.last) == 0 {
 		c.last = c.last[:0]
@@ -164,8 +165,8 @@ func appendHello(hello, record []byte) []byte {
 	return append(hello, content[:min(len(content), randomEnd-len(hello))]...)
 }
 
-// Take returns the Layer that continues a completed handshake, or else the reason why crypto/tls has to. With a Layer,
-// nothing that the tls.Conn writes from now on may reach the peer, not even an alert.
+// Take returns the Layer that takes over the connection after its handshake, or else the reason why crypto/tls must
+// keep it. Once a Layer exists, nothing that the tls.Conn writes may reach the peer, not even an alert.
 func (c *Capture) Take(version, cipherSuite uint16) (*Layer, Fallback) {
 	defer c.Discard()
 	s := findSuite(version, cipherSuite)

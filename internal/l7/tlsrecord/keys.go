@@ -78,10 +78,10 @@ func (s *suite) secretSize() int {
 	return s.keySize + nonceSize - s.explicitNonce()
 }
 
-// direction has the keys of the input or the output.
+// direction holds the keys for either the input or the output.
 type direction struct {
 	secret   [sha512.Size384]byte // TLS 1.3: the traffic secret; TLS 1.2: the key, then the IV
-	sequence uint64               // of the next record
+	sequence uint64               // sequence number of the next record
 
 	// Derived from secret by cipher.
 	aead cipher.AEAD
