@@ -25,7 +25,8 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// Descriptors from lbd; 3 is this binary. The user of the process can reach none of them by a path.
+// These descriptors are inherited from lbd; descriptor 3 is this binary. The process's user cannot open any of these
+// files by its path.
 const (
 	dataDir      = "/proc/self/fd/4"
 	identityFile = "/proc/self/fd/5" // certificate and key
@@ -118,7 +119,8 @@ func configure() (*embed.Config, error) {
 	c.Name, c.Dir, c.InitialClusterToken = *name, dataDir, *store
 	c.ListenClientUrls = []url.URL{{Scheme: "https", Host: *client}}
 	c.ListenPeerUrls = []url.URL{{Scheme: "https", Host: *peer}}
-	// With another listener for HTTP, which has no client, gRPC gets its own server instead of the slower net/http.
+	// A separate HTTP listener, which no client uses, makes etcd give gRPC its own server instead of the slower
+	// net/http.
 	c.ListenClientHttpUrls = []url.URL{{Scheme: "unixs", Host: "@lbd-store-" + rand.Text()}}
 	c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, c.ListenPeerUrls
 	c.InitialCluster = c.InitialClusterFromName(c.Name)
@@ -133,7 +135,7 @@ func configure() (*embed.Config, error) {
 	// The log since the last snapshot is in memory, and an entry can have more than 1 MiB.
 	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 100
 	wal.SegmentSizeBytes = 8 << 20 // etcd allocates two segments in advance
-	// The check of etcd rejects changes for 5 s after each new connection. lbd makes its own.
+	// etcd's own check rejects membership changes for 5 s after each new connection, so lbd does the check itself.
 	c.StrictReconfigCheck = false
 
 	switch *mode {

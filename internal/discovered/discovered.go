@@ -24,12 +24,12 @@ import (
 type Cache struct {
 	merged  map[mergeKey]derived[*config.Pool]
 	encoded map[string]derived[[]byte]
-	decoded map[string]decodedLine // by its text
+	decoded map[string]decodedLine // keyed by the text of the line
 }
 
 // mergeKey is what a merged pool depends on, besides its list.
 type mergeKey struct {
-	pool      *config.Pool // of the document
+	pool      *config.Pool // the pool as configured
 	prefers6  bool
 	isSteered bool // a service uses the pool, and cannot try a second address
 }
@@ -45,10 +45,9 @@ type decodedLine struct {
 	lists map[string][]config.Backend
 }
 
-// Merge returns a copy of c with the discovered backends of each pool, by pool name. If the
-// document also lists a backend, the document's settings apply. The addresses of a host name replace its
-// entry. An unchanged pool is the same
-// pointer as before, by which health checks and workers recognize it.
+// Merge returns a copy of c with the discovered backends added to each pool. found is keyed by pool name. If the
+// configuration also lists a discovered backend, the configured settings apply. An entry with a host name is replaced
+// by that name's addresses. An unchanged pool keeps its pointer, by which health checks and workers recognise it.
 func (f *Cache) Merge(c *config.Config, found map[string][]config.Backend) *config.Config {
 	last := f.merged
 	f.merged = make(map[mergeKey]derived[*config.Pool], len(found))
@@ -118,7 +117,7 @@ func withFound(key mergeKey, found []config.Backend) *config.Pool {
 		addresses := ofOneVersion(resolved, p.Bind, key.prefers6)
 		for _, address := range addresses {
 			b := *entry
-			if len(addresses) == 1 && len(resolved) > 1 && !p.Bind.IsValid() && !key.isSteered { // one server with both versions
+			if len(addresses) == 1 && len(resolved) > 1 && !p.Bind.IsValid() && !key.isSteered { // one server with both IPv4 and IPv6
 				second, _ := netip.ParseAddrPort(ofOneVersion(resolved, p.Bind, true)[0])
 				b.IPv6 = second.Addr()
 			}
@@ -135,11 +134,13 @@ func withFound(key mergeKey, found []config.Backend) *config.Pool {
 	return &with
 }
 
-// unanswered precedes the name in an element of a list that has no address, and marks a name whose lookups have no answer.
+// unanswered is the prefix of Backend.Name that marks a host name whose lookups got no answer. Such a list element has
+// no address.
 const unanswered = "?"
 
-// Unanswered returns the element of a pool's list for a name that may have addresses which this node does not know. Merge then
-// omits all that balance: first would use after that name, because other nodes may be writing to it.
+// Unanswered returns the list element for a host name whose addresses this node could not look up. Merge then omits
+// every backend that "balance: first" would use after that name, because other nodes may have resolved the name and be
+// writing to its server.
 func Unanswered(name string) config.Backend { return config.Backend{Name: unanswered + name} }
 
 // beforeUnanswered returns the entries that a pool uses before its first unanswered name, and the entry of that name, if any.
@@ -160,8 +161,9 @@ func beforeUnanswered(p *config.Pool, byName map[string][]config.Backend) (entri
 	return p.Backends, nil
 }
 
-// ofOneVersion returns the addresses of a name that have the IP version of the pool's bind. Without one, it prefers IPv4,
-// unless prefers6 is set. A server with both versions would otherwise count twice.
+// ofOneVersion returns only the IPv4 or only the IPv6 addresses of a name, because a dual-stack server would otherwise
+// count twice. It takes the IP version of the pool's bind address. Without a bind address it prefers IPv4, unless
+// prefers6 is set.
 func ofOneVersion(resolved []config.Backend, bind netip.Addr, prefers6 bool) []string {
 	var v4, v6 []string
 	for _, b := range resolved {

@@ -11,11 +11,10 @@ import (
 	"syscall"
 )
 
-// An upgrade executes a binary as the user of lbd, usually root, and members of the group
-// lbd-admin can start an upgrade. Therefore only root and the user of lbd may be able to
-// change the binary: the file, and each directory and symbolic link of its path, because
-// the owner of a directory can replace its files. The preflight, the workers and the next
-// supervisor execute the descriptor that was checked. So does an lbd-store that starts as root.
+// An upgrade executes a binary as lbd's user, usually root, and members of the group lbd-admin can start an upgrade. So
+// nobody but root and lbd's user may be able to change the binary. That covers the file and every directory and
+// symbolic link in its path, because the owner of a directory can replace its files. The preflight, the workers, the
+// next supervisor and an lbd-store that starts as root are all executed from the descriptor that was checked.
 
 // maxLinks bounds the symbolic links in a path, as the kernel does.
 const maxLinks = 40

@@ -11,13 +11,13 @@ import (
 // large configuration would stall the worker on its CPU.
 const raisedNice = -5
 
-// RaisePriority lets this process run before the processes of Start. It needs CAP_SYS_NICE or RLIMIT_NICE, and does
-// nothing without them, or if the operator has chosen a nice value.
+// RaisePriority gives this process a higher scheduling priority than the children that Start creates. It needs
+// CAP_SYS_NICE or RLIMIT_NICE. It does nothing without them, or if the operator has chosen a nice value.
 func RaisePriority() {
 	if niceOf(0) != 0 {
 		return
 	}
-	// Each thread has its own value, and passes it to those that it creates. So repeat until no thread is new.
+	// Each thread has its own nice value, which new threads inherit. So repeat until a pass finds no new thread.
 	for raised := true; raised; {
 		raised = false
 		threads, _ := os.ReadDir("/proc/self/task")
@@ -34,7 +34,7 @@ func RaisePriority() {
 	}
 }
 
-// lowerPriority puts the calling thread behind the rest of a process with a raised priority. That needs no privilege.
+// lowerPriority undoes RaisePriority for the calling thread only. That needs no privilege.
 func lowerPriority() {
 	if nice := niceOf(0); nice < 0 {
 		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, min(nice-raisedNice, 0))

@@ -3,9 +3,9 @@
 //
 // The supervisor calls Start, and the new process calls Drop.
 //
-// The process changes its user itself, because execve(2) makes a process dumpable: if it had its user by then,
-// other processes of that user could open its memory and descriptors during its start, and keep them. A change of
-// the user clears the flag in the same step.
+// The child changes its user itself, because execve(2) makes a process dumpable. If the child already ran as the target
+// user at that point, other processes of that user could open its memory and descriptors while it starts, and keep
+// them. Changing the user after execve(2) clears the dumpable flag in the same step.
 package privilege
 
 import (
@@ -19,12 +19,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Start starts a command without ambient capabilities and without a way to gain privileges. prepare,
-// if set, runs on the thread from which the process inherits.
+// Start starts a command without ambient capabilities and without a way to gain privileges. If prepare is set, it runs
+// first on the thread whose attributes the new process inherits.
 //
-// Unless as is nil, the process gets that user, and cmd.SysProcAttr must be set. A trusted binary
-// (see OpenBinary) gets the flag of UserFlag, and runs as root until it calls Drop. For any other,
-// the user changes before execve(2).
+// If as is not nil, the process runs as that user, and cmd.SysProcAttr must be set. A trusted binary (see OpenBinary)
+// receives the user in the --user flag (see UserFlag), and runs as root until it calls Drop. For any other binary, the
+// user changes before execve(2).
 func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 	switch {
 	case as == nil:
@@ -51,7 +51,7 @@ func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 	})
 }
 
-// hasCapabilities reports whether the permitted set of this thread has any.
+// hasCapabilities reports whether this thread's permitted set contains any capability.
 func hasCapabilities() (bool, error) {
 	var sets [2]unix.CapUserData
 	if err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
@@ -60,8 +60,8 @@ func hasCapabilities() (bool, error) {
 	return sets[0].Permitted|sets[1].Permitted != 0, nil
 }
 
-// clearCapabilities empties the sets of this thread. Even with no_new_privs, a child gets those
-// capabilities of its file (setcap) that its parent has.
+// clearCapabilities empties this thread's capability sets. Even with no_new_privs, a child gets any file capability
+// (setcap) of its binary that its parent also holds.
 func clearCapabilities() error {
 	if has, err := hasCapabilities(); !has { // a unit without capabilities may deny capset
 		return err
@@ -100,7 +100,8 @@ func become(u User) error {
 // CanBecome reports whether a child process could change to a user. In some containers, root lacks
 // the capabilities or the mapping of the IDs.
 func CanBecome(u User) bool {
-	// The IDs for file access need the same permissions, and do not let the user signal this process.
+	// Test with the filesystem IDs: changing them needs the same permissions, but does not let the user signal this
+	// process.
 	return onDisposableThread(func() error {
 		_, _ = unix.Setfsgid(int(u.GID)), unix.Setfsuid(int(u.UID)) // only the next call shows the result
 		gid, _ := unix.SetfsgidRetGid(-1)

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// User has the IDs with which a process runs.
+// User holds the IDs with which a process runs.
 type User struct {
 	UID    uint32   `json:"uid"`
 	GID    uint32   `json:"gid"`
@@ -44,8 +44,8 @@ func (u *User) Set(text string) error {
 
 // WithGroups returns the user with the supplementary groups that it would have after a login, except for the named ones.
 //
-// In a container the user is often only a number, with no entry in /etc/passwd. It then gets the groups of this
-// process other than root's, which are those that the operator has passed to --group-add.
+// In a container the user is often only a number, with no entry in /etc/passwd. It then gets this process's groups,
+// except root's group. These are the groups that the operator passed to --group-add.
 func (u User) WithGroups(except ...string) User {
 	var ids []string
 	if entry, err := user.LookupId(fmt.Sprint(u.UID)); err == nil {
@@ -95,11 +95,12 @@ func Lookup(name string) (u User, found bool) {
 	return u, found
 }
 
-// fallbackStoreID differs from that of nobody, which workers fall back to. Neither Debian nor systemd
-// allocates it, and containers map it.
+// fallbackStoreID is the UID and GID of lbd-store on a host without such a user. It differs from the ID of the user
+// nobody, which workers fall back to. Neither Debian nor systemd allocates it, and containers map it.
 const fallbackStoreID = 65533
 
-// StoreUser returns the user of lbd-store. Workers must not have it, because they parse the traffic.
+// StoreUser returns the user that lbd-store runs as. Workers must run as a different user, because they parse untrusted
+// traffic.
 func StoreUser() User {
 	if u, found := Lookup("lbd-store"); found {
 		return u

@@ -21,7 +21,7 @@ type Header struct {
 
 	head      [maxProxyV1]byte
 	length    int
-	needed    int // version 2: length of the prefix with the addresses; 0: not known yet
+	needed    int // version 2: header length up to the end of the addresses, or 0 until known
 	skipBytes int // version 2: bytes to skip behind the addresses
 }
 
@@ -209,7 +209,7 @@ const (
 	proxyALPN       = 0x01
 	proxyAuthority  = 0x02 // the server name that the client sent
 	proxySSL        = 0x20
-	proxySSLVersion = 0x21 // in proxySSL, like the next one
+	proxySSLVersion = 0x21 // nested in proxySSL, as is proxySSLCN
 	proxySSLCN      = 0x22
 )
 
@@ -220,12 +220,12 @@ const (
 	proxyTLSCertificate = 0x02 | 0x04
 )
 
-// appendProxyTLS appends the fields that describe a TLS session. Dovecot, for example, accepts
-// passwords only from clients that have one.
+// appendProxyTLS appends the fields that describe a TLS session. Dovecot, for example, accepts passwords only from
+// clients that use TLS.
 func appendProxyTLS(b []byte, s *TLS) []byte {
 	b = appendProxyField(b, proxyALPN, s.ALPN)
 	b = appendProxyField(b, proxyAuthority, s.ServerName)
-	client, verified := byte(proxyTLSClient), uint32(1) // 0: the client presented a valid certificate
+	client, verified := byte(proxyTLSClient), uint32(1) // verified is 0 if the client presented a valid certificate
 	if s.HasCertificate {
 		client, verified = proxyTLSClient|proxyTLSCertificate, 0
 	}
@@ -251,11 +251,11 @@ func appendProxyField(b []byte, kind byte, value string) []byte {
 	return append(b, value...)
 }
 
-// TLS has the facts of a client's TLS session for a header.
+// TLS describes a client's TLS session for a version 2 header.
 type TLS struct {
 	ALPN           string
 	ServerName     string
 	Version        uint16
-	CommonName     string // of the verified client certificate
-	HasCertificate bool   // the client has presented one
+	CommonName     string // common name in the verified client certificate
+	HasCertificate bool   // the client presented a certificate
 }

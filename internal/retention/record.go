@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// NodeFlows bounds the flows that one node publishes; steering.MaxPublished bounds those of all nodes.
+	// NodeFlows bounds the flows that one node publishes. steering.MaxPublished bounds the total for all nodes.
 	NodeFlows = 32768
 
-	shrinkEvery = 30 * time.Second // between two records that only remove flows
+	shrinkEvery = 30 * time.Second // minimum interval before publishing a change that only removes flows
 )
 
 // The flows have a topic of their own, because they are large and change less often than the record.
@@ -25,14 +25,14 @@ var (
 	flowsTopic = gossip.Topic[gossip.Hashes]{Spec: gossip.PinnedFlows}
 )
 
-// A record lists what the connections of a node depend on. The node needs no other epoch that is
-// older than Knows.
+// A record lists the epochs and pinned flows that a node's connections depend on. Knows is the newest epoch that the
+// node has seen. Among older epochs, it needs only those listed in Epochs.
 type record struct {
 	Knows  mark     `json:"knows"`
-	Epochs []uint64 `json:"epochs"` // by digest
+	Epochs []uint64 `json:"epochs"` // digests of the needed epochs
 	Flows  manifest `json:"flows"`
 
-	keys []uint64 // sorted
+	keys []uint64 // sorted keys of the pinned flows
 }
 
 // A manifest identifies the keys of a record, which gossip delivers separately and in any order.
@@ -41,7 +41,7 @@ type manifest struct {
 	Excess int    `json:"excess,omitempty"` // connections beyond the limit
 }
 
-// mark is the position of an epoch in the order.
+// mark is an epoch's position in the order of epochs.
 type mark struct {
 	Counter uint64 `json:"counter"`
 	Origin  string `json:"origin"`
@@ -51,8 +51,8 @@ func (m mark) compare(e steering.Epoch) int {
 	return steering.Epoch{Counter: m.Counter, Origin: m.Origin}.Compare(e)
 }
 
-// Publish replaces the record of this node. pinned are its connections outside its rows in
-// epochs, found by an examination that began at that time. After an error the previous record applies.
+// Publish replaces this node's record. pinned lists the node's connections whose rows it no longer owns according to
+// epochs, as found by a scan that started at began. After an error the previous record stays in effect.
 func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []steering.PinnedFlow, began time.Time) error {
 	if len(epochs) == 0 {
 		return nil
@@ -79,9 +79,9 @@ func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []s
 	return nil
 }
 
-// choose returns the sorted keys to publish, and the connections beyond the limit. Pinned flows
-// stay, because their epochs may be forgotten. Then come those without an epoch, and those of the
-// oldest ones, which the next change is most likely to displace from their rows.
+// choose returns the sorted keys to publish, and the connections that exceed the limit. Flows that are already
+// published come first, because their epochs may have been forgotten. Next come connections without an epoch, and then
+// connections from the oldest epochs, which the next change is most likely to displace from their rows.
 func (l *Ledger) choose(epochs []steering.Epoch, pinned []steering.PinnedFlow) (keys []uint64, excess []steering.PinnedFlow) {
 	if limit := l.limit(len(epochs[0].Members)); len(pinned) > limit {
 		ranks := map[uint64]int{}
@@ -136,8 +136,9 @@ func (r record) publish(g gossip.Transport) error {
 	return needs.Publish(g, r)
 }
 
-// Receive reads the records of the other members that the epochs list. A record applies when all its
-// flows have arrived. Until then, and while a new supervisor has published none, the previous one does.
+// Receive reads the records of the other members that the epochs list. A record takes effect once all its flows have
+// arrived. The member's previous record stays in effect until then, and also while its new supervisor has published
+// none.
 func (l *Ledger) Receive(g gossip.Transport) {
 	listed := membersOf(l.epochs)
 	maps.DeleteFunc(l.records, func(name string, _ record) bool { return name != l.self && !listed[name] })

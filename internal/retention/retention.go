@@ -1,11 +1,11 @@
-// Package retention keeps long connections working while nodes join and leave. A hash of its addresses puts each
-// connection into a row of a table, and each list of members (an epoch) assigns the rows to nodes. When a row
-// moves, its open connections must still reach the node that has their sockets.
+// Package retention keeps long-lived connections working while nodes join and leave. Each connection hashes by its
+// addresses to a row of the forwarding table, and each version of the member list (an epoch) assigns the rows to nodes.
+// When a row moves, its open connections must still reach the node that holds their sockets.
 //
-// At first an earlier epoch leads the packets of such a connection to its node, the holder. But a row has two
-// previous owners, and a node keeps 32 epochs. So the holder publishes the connection as a flow, which no later
-// change affects, and the nodes forget the epoch. Connections beyond the limits of pinned flows keep their epochs.
-// Neither has a time limit.
+// At first, an earlier epoch leads such a connection's packets to its node, the holder. But a row remembers only two
+// previous owners, and a node keeps only 32 epochs. So the holder publishes the connection as a pinned flow, which no
+// later change affects, and the nodes can then forget the epoch. Connections beyond the limit on pinned flows keep
+// their epochs alive instead. Neither pinned flows nor such epochs have a time limit.
 //
 // The package has no clock and no I/O. Start at Ledger.
 //
@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// FreshFor is the time in which connections may still begin with a replaced epoch.
+	// FreshFor is how long after an epoch is replaced new connections may still be steered by it.
 	FreshFor = 10 * time.Second
 
 	maxForgotten = 256 // forgotten epochs that a node remembers
@@ -35,12 +35,12 @@ const (
 // not safe for concurrent use.
 type Ledger struct {
 	self      string
-	epochs    []steering.Epoch     // of the last Note, newest first
-	changed   time.Time            // when the first of them became the current one
-	replaced  map[uint64]time.Time // by digest: when another epoch replaced it
+	epochs    []steering.Epoch     // the epochs from the last call of Note, newest first
+	changed   time.Time            // when epochs[0] became the current epoch
+	replaced  map[uint64]time.Time // when each epoch was replaced, by its digest
 	forgotten []steering.Epoch     // newest first
 
-	records   map[string]record // the last complete one of each member
+	records   map[string]record // each member's last complete record
 	published time.Time         // when the flows of this node last changed
 	needs     gossip.Cache[record]
 	flows     gossip.Cache[gossip.Hashes]
@@ -94,8 +94,8 @@ func (l *Ledger) isFresh(digest uint64, now time.Time) bool {
 	return since.IsZero() || now.Sub(since) < FreshFor
 }
 
-// isNeeded reports whether a member needs an earlier epoch, or has not published yet that it does
-// not. A member without a weight got no connections by this epoch.
+// isNeeded reports whether a member needs an earlier epoch, or has not yet published that it can do without it. Members
+// with weight 0 are ignored, because the epoch gave them no connections.
 func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) bool {
 	digest := e.Digest()
 	return slices.ContainsFunc(e.Members, func(m steering.Member) bool {
@@ -104,9 +104,8 @@ func (l *Ledger) isNeeded(e steering.Epoch, gone func(steering.Member) bool) boo
 	})
 }
 
-// lastListings returns the digest of the newest epoch with each member that may have connections.
-// Pinned flows and QUIC connections need no row, but their packets reach only a node that an
-// epoch lists.
+// lastListings returns, for each member that may have connections, the digest of the newest epoch that lists it. Pinned
+// flows and QUIC connections need no row, but their packets can only reach a node that some epoch lists.
 func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[uint64]bool {
 	digests, seen := map[uint64]bool{}, map[string]bool{}
 	for _, e := range epochs {
@@ -132,8 +131,7 @@ func (l *Ledger) Awaits(now time.Time) bool {
 	})
 }
 
-// Flows returns the keys of the pinned flows, by each holder whose record has arrived. The
-// slices are immutable.
+// Flows maps each holder whose record has arrived to the keys of its pinned flows. The slices are immutable.
 func (l *Ledger) Flows() map[string][]uint64 {
 	flows := make(map[string][]uint64, len(l.records))
 	for name, r := range l.records {

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// Server is the address of a server. The zero value is none.
+// Server is the address of a syslog server. The zero value means no server.
 type Server struct{ Network, Address string }
 
 // Parse reads "syslog", "unix:PATH", "udp://HOST:PORT" or "tcp://HOST:PORT". It returns the zero Server for other texts.
@@ -43,7 +43,7 @@ func Parse(text string) (Server, error) {
 	return Server{}, fmt.Errorf("%q is not the address of a syslog server", text)
 }
 
-// Options are the server, and the parts of each message besides its line.
+// Options holds the server's address and the header fields that every message carries.
 type Options struct {
 	Server
 	Facility string // user, daemon, or local0 to local7
@@ -61,7 +61,8 @@ func (o *Options) priority() int {
 	return code*8 + 6
 }
 
-// header returns the beginning of a message. journald and the socket of rsyslog parse only the form of syslog(3).
+// header returns the beginning of a message. On a Unix socket it uses the old syslog(3) format, the only one that
+// journald and rsyslog's socket parse.
 func (o *Options) header(now time.Time) []byte {
 	if o.Network == "unix" {
 		return fmt.Appendf(nil, "<%d>%s lbd[%d]: ", o.priority(), now.Format(time.Stamp), os.Getpid())
@@ -70,17 +71,17 @@ func (o *Options) header(now time.Time) []byte {
 }
 
 const (
-	timeout = 5 * time.Second // of a connection, and of the lines of one call
-	pause   = time.Second     // after a failure, in which all lines are lost
+	timeout = 5 * time.Second // limit for connecting, and for writing the lines of one call
+	pause   = time.Second     // after a failure, all lines are dropped for this long
 )
 
-// Sender has the connection to a server. It connects when it has lines.
+// Sender holds the connection to a server. It connects only when it has lines to send.
 type Sender struct {
 	Options
 
 	conn     net.Conn
 	isStream bool
-	failure  error // of the last call
+	failure  error // error of the last attempt
 	failedAt time.Time
 	framed   []byte
 }
@@ -120,12 +121,12 @@ func (s *Sender) attempt(lines []byte) (rest []byte, err error) {
 }
 
 const (
-	streamPiece = 64 << 10 // bytes after which no further message joins a write
+	streamPiece = 64 << 10 // a write takes no further messages once it has this many bytes
 	maxDatagram = 65000    // bytes; UDP has room for no more, so longer messages are truncated
 )
 
-// write sends the first line as a datagram, or some lines on a stream. There a newline ends each message (RFC 6587,
-// section 3.4.2), which all servers accept without a setting.
+// write sends the first line as a datagram, or several lines on a stream. On a stream, a newline ends each message (RFC
+// 6587, section 3.4.2), which all servers accept by default.
 func (s *Sender) write(header, lines []byte) (rest []byte, err error) {
 	s.framed = s.framed[:0]
 	for line := range bytes.Lines(lines) {

@@ -26,9 +26,9 @@ func weakenETag(h l7.Header) {
 	}
 }
 
-// HasWeakCopy reports whether the client's cached copy has the ETag of a 304 as a weak one.
-// Then a filter had changed the body. The 304 itself often does not show that, because it
-// lacks the Content-Type by which filters choose.
+// HasWeakCopy reports whether the client has cached the weak form of a 304 response's ETag, for example W/"abc" for
+// "abc". That means that a filter changed the body. The 304 itself often does not show this, because it lacks the
+// Content-Type by which filters choose.
 func HasWeakCopy(req *l7.Request, res *l7.Response) bool {
 	tag := res.Header.Get("etag")
 	if !strings.HasPrefix(tag, `"`) {

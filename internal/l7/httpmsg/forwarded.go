@@ -14,16 +14,17 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ForwardedFields has the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host
-// and Forwarded that a trusted proxy sent.
+// ForwardedFields holds the values of X-Forwarded-For, X-Forwarded-Proto, X-Forwarded-Host and Forwarded that a trusted
+// proxy sent.
 type ForwardedFields struct {
-	By bool // the element of this proxy in Forwarded has that parameter
+	By bool // add the "by" parameter to this proxy's element in Forwarded
 
 	client, proto, host, list string
 	reported                  netip.Addr // the client, if the proxy reports it in trusted.header
 }
 
-// Separate appends the fields of a cleaned request to header, except those that AppendTo rebuilds. It stores these in f.
+// Separate appends the fields of a cleaned request to header, except the forwarding fields that AppendTo rebuilds. It
+// stores those in f if they come from a trusted proxy.
 func (f *ForwardedFields) Separate(header l7.Header, s *l7.Session, c *clientip.Cleaner) l7.Header {
 	in, trusted := s.Request, s.Trusted()
 	for i := range in.Header {
@@ -76,8 +77,8 @@ func appendList(list, more string) string {
 	return list + ", " + more
 }
 
-// AppendTo appends the X-Forwarded-* fields of a request to h, and Forwarded if standard is set. It overwrites text with
-// their values, and returns it.
+// AppendTo appends a request's X-Forwarded-* fields to h, and also Forwarded if standard is set. It overwrites the
+// buffer text with the field values, and returns the new header and buffer.
 func (f *ForwardedFields) AppendTo(h l7.Header, text []byte, in *l7.Request, standard bool) (l7.Header, []byte) {
 	text = text[:0]
 	if f.client != "" {
@@ -131,8 +132,8 @@ func AddPort(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
 	return append(h, l7.Field{Name: "X-Forwarded-Port", Value: textFrom(text, from)}), text
 }
 
-// ClientPort returns the port to which the client has connected. If a trusted proxy reports the scheme, it is that of
-// the client's URL: the local port could lead to links such as https://shop.example:80.
+// ClientPort returns the port to which the client connected. If a trusted proxy reports the scheme, it returns the port
+// of the client's URL, because the local port could lead to links such as https://shop.example:80.
 func ClientPort(s *l7.Session) uint16 {
 	r := s.Request
 	if r.Local.IsValid() && !r.Header.Has("x-forwarded-proto") { // the request is cleaned
@@ -187,8 +188,8 @@ func appendNode(b []byte, a netip.Addr) []byte {
 	return append(a.AppendTo(append(b, `for="[`...)), `]"`...)
 }
 
-// ViaTexts has the values of Via (RFC 9110, section 7.6.3) by the version of the received
-// message. It is nil if Via is not sent.
+// ViaTexts maps the HTTP version of a received message to its Via value (RFC 9110, section 7.6.3). It is nil if Via is
+// not sent.
 type ViaTexts map[l7.Version]string
 
 // NewViaTexts returns the values for a proxy with this name, or nil if the name is empty.

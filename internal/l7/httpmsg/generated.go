@@ -38,7 +38,7 @@ func ErrorResponse(req *l7.Request, e *l7.Error) *l7.Response {
 	return res
 }
 
-// File is the file of a route with respond. All requests share it.
+// File is the file that a route with respond serves. All requests share it.
 type File struct {
 	content []byte
 	tag     string
@@ -72,7 +72,7 @@ func FixedResponse(s *l7.Session, r *config.Respond, file *File) (*l7.Response, 
 	return res, nil
 }
 
-// fill sets the body, or the status 304 if the client has it (RFC 9110, section 13.1.2).
+// fill sets the response body, or status 304 if the client's cached copy is current (RFC 9110, section 13.1.2).
 func (f *File) fill(res *l7.Response, req *l7.Request) {
 	res.Body = f.content
 	if res.Status != 200 {

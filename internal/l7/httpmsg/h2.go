@@ -72,9 +72,9 @@ func WebSocketAccept(key string) string {
 	return base64.StdEncoding.EncodeToString(sum[:])
 }
 
-// HeadWeight returns the weight of a head, in bytes. Servers limit the whole header list
-// and each field: nginx accepts four fields of 8 KiB, but closes the connection for one of
-// 9 KiB.
+// HeadWeight estimates how heavily a request head counts against a server's limits, in bytes: the size of the header
+// list, or four times the longest field if that is more. Servers limit both the whole list and each field. For example,
+// nginx accepts four fields of 8 KiB, but closes the connection for a single field of 9 KiB.
 func HeadWeight(r *l7.Request) int {
 	const buffers = 4
 	longest := max(len(r.Target), len(r.Host))

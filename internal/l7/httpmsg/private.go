@@ -43,9 +43,9 @@ func cutDirective(list string) (first, rest string) {
 	return strings.TrimSpace(list), ""
 }
 
-// overridesCacheControl reports whether some shared caches obey a field instead of Cache-Control:
-// CDN-Cache-Control and the fields of single vendors (RFC 9213, section 2), and the older ones of
-// Fastly and Varnish, Akamai and nginx.
+// overridesCacheControl reports whether some shared caches obey this field instead of Cache-Control. These are
+// CDN-Cache-Control and its vendor-specific variants (RFC 9213, section 2), and the older Surrogate-Control (Fastly,
+// Varnish), Edge-Control (Akamai) and X-Accel-Expires (nginx).
 func overridesCacheControl(f l7.Field) bool {
 	const targeted = "-cache-control"
 	return len(f.Name) > len(targeted) && httpfield.EqualFold(f.Name[len(f.Name)-len(targeted):], targeted) ||

@@ -12,8 +12,8 @@ import (
 
 var ErrRequestLine = errors.New("a filter set a method or target that is empty or contains spaces or control characters")
 
-// ValidRequestLine reports whether method and target fit into a request line. The parser
-// has checked those of clients, but not those of filters.
+// ValidRequestLine reports whether the method and target are valid in a request line. The parser checks what clients
+// send, but filters can change both afterwards.
 func ValidRequestLine(r *l7.Request) bool {
 	for _, s := range [2]string{r.Method, r.Target} {
 		for i := range len(s) {
@@ -76,7 +76,8 @@ func NeedsContentLength(method string) bool {
 	return method == "POST" || method == "PUT" || method == "PATCH"
 }
 
-// HashText returns the text by which a pool selects the backend of a request, or "" if the request has none of its values.
+// HashText returns the text that a pool hashes to select the backend for a request. It returns "" if the request
+// carries none of the values that the hash key names.
 func HashText(s *l7.Session, c *config.HashKey) string {
 	text := hashedValue(s, c)
 	if c.Pattern != nil {

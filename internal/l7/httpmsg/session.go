@@ -15,8 +15,8 @@ func SessionCookie(c *config.Sticky, tokens, scheme string, now time.Time) strin
 		tokens += "." + strconv.FormatInt(now.Unix()/60, 36)
 		age = "; Max-Age=" + strconv.FormatInt(int64(c.MaxAge/time.Second), 10)
 	}
-	// The cookie selects a backend and authorizes nothing. With SameSite=None, browsers send it
-	// with all requests that have the cookies of the application. That requires Secure.
+	// The cookie selects a backend and authorizes nothing. SameSite=None makes browsers send it with every request that
+	// carries the application's own cookies. That setting requires Secure.
 	security := ""
 	if scheme == "https" {
 		security = "; Secure; SameSite=None"

@@ -21,11 +21,12 @@ const (
 	MaxPlaintext = 16 << 10
 
 	tagSize           = 16
-	explicitNonceSize = 8 // of GCM in TLS 1.2
+	explicitNonceSize = 8 // length of the explicit GCM nonce in TLS 1.2
 	maxCiphertext12   = MaxPlaintext + 2048
 	maxCiphertext13   = MaxPlaintext + 256
 
-	// segmentData is the data of a record that fits into a packet of 1280 bytes, the least MTU of IPv6, with TCP timestamps.
+	// segmentData is how much data a record can hold and still fit into one packet of 1280 bytes (the minimum IPv6 MTU)
+	// with TCP timestamps.
 	segmentData = 1280 - 40 - 32 - HeaderSize - explicitNonceSize - tagSize
 
 	// updateAfter is how many records one key of TLS 1.3 seals. RFC 8446, section 5.5, permits 2^24.5.
@@ -58,20 +59,20 @@ const (
 
 // Layer seals and opens the records of one connection.
 //
-// Invariant: one Layer or one State holds a key with its sequence number, never two. A second holder would repeat a
+// Invariant: a key and its sequence number are held by exactly one Layer or State. A second holder would repeat a
 // nonce, which reveals plaintext and permits forgery.
 type Layer struct {
 	suite   *suite
 	in, out direction
 
 	skip        uint32                  // bytes of a session ticket that are still to come
-	message     [messageHeaderSize]byte // of an incomplete handshake message
+	message     [messageHeaderSize]byte // header of an incomplete handshake message
 	messageSize uint8                   // length of message
 	useless     uint8                   // records and messages since the last data
 	client      bool
 	updateDue   bool // the peer has requested a KeyUpdate
 
-	// Arguments of the cipher, which would be allocated if they were local variables.
+	// These cipher arguments are fields because local variables would escape to the heap.
 	nonce      [nonceSize]byte
 	additional [8 + HeaderSize]byte
 }
@@ -92,12 +93,12 @@ func (l *Layer) Tailroom() int {
 // It works in place if data begins Headroom bytes behind the end of dst, and the capacity has Tailroom more bytes.
 func (l *Layer) Seal(dst, data []byte) []byte { return l.seal(dst, typeData, slices.Clip(data)) }
 
-// SealMutable is Seal without a copy if data has spare capacity. TLS 1.3 encrypts the content type behind the data, so
-// SealMutable changes the byte there during the call. data must not overlap dst.
+// SealMutable is like Seal, but avoids a copy if data has spare capacity. TLS 1.3 encrypts the content type after the
+// data, so SealMutable temporarily overwrites the byte that follows data. data must not overlap dst.
 func (l *Layer) SealMutable(dst, data []byte) []byte { return l.seal(dst, typeData, data) }
 
-// NextSize returns how much data the next record should have at most. A peer can only use whole records, so the first one
-// fits into a TCP segment, and each further one is a segment longer.
+// NextSize returns the most data that the next record should carry. A peer can only decrypt whole records, so the first
+// record fits into one TCP segment, and each further record is one segment longer.
 func (l *Layer) NextSize() int {
 	return int(min((min(l.out.sequence, 16)+1)*segmentData, MaxPlaintext))
 }
@@ -155,7 +156,7 @@ func (l *Layer) AppendAlert(dst []byte, err error) []byte {
 	return l.seal(dst, typeAlert, []byte{level, description})
 }
 
-// Errors have the form of those of crypto/tls.
+// Errors take the same form as in crypto/tls.
 const localOp, remoteOp = "local error", "remote error"
 
 func reject(alert tls.AlertError) error { return &net.OpError{Op: localOp, Err: alert} }
@@ -186,8 +187,8 @@ func (l *Layer) Size(p []byte) (int, error) {
 	return 0, nil
 }
 
-// Open decrypts a record of the length that Size returned, and returns its data. A record may have none. The result is
-// in the capacity of buffer, which is record[Headroom():] or does not overlap record.
+// Open decrypts a record of the length that Size returned, and returns its data, which may be empty. The result is
+// stored in the capacity of buffer. buffer must either be record[Headroom():] or not overlap record.
 //
 // The error is io.EOF for close_notify. After any error the caller must not call Open again.
 func (l *Layer) Open(buffer, record []byte) ([]byte, error) {

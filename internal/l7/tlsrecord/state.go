@@ -26,7 +26,7 @@ type State struct {
 // Keys is the state of one direction.
 type Keys struct {
 	Secret   []byte `json:"secret"`             // TLS 1.3: the traffic secret; TLS 1.2: the key, then the IV
-	Sequence uint64 `json:"sequence,omitempty"` // of the next record
+	Sequence uint64 `json:"sequence,omitempty"` // sequence number of the next record
 }
 
 const redacted = "(TLS keys)"
