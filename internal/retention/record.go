@@ -170,7 +170,7 @@ func appendKeys(b []byte, keys []uint64) []byte {
 	return b
 }
 
-// digestOf is never 0.
+// digestOf hashes the keys. The result is never 0.
 func digestOf(keys []uint64) uint64 {
 	h := fnv.New64a()
 	h.Write(appendKeys(nil, keys))

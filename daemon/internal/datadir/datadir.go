@@ -143,7 +143,7 @@ func (s Dir) prune(current state.Generation, t *api.Trial) {
 func (s Dir) List() []state.Generation {
 	entries, err := os.ReadDir(s.generations())
 	if err != nil {
-		return nil // none yet
+		return nil // no generations yet
 	}
 	var all []state.Generation
 	for _, e := range entries {

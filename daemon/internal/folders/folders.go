@@ -44,7 +44,7 @@ func Current(grants []Grant) []Grant {
 // Policy lists the folders that a configuration serves, and the secrets that they must not expose. A nil Policy has no
 // folders.
 type Policy struct {
-	folders []*config.Folder  // one for each root
+	folders []*config.Folder  // one folder for each distinct root
 	holds   map[string]string // maps each directory that contains a secret to one such secret
 	secret  map[string]bool
 }
@@ -109,9 +109,9 @@ func (p *Policy) exposes(dir string) string {
 	return p.holds[dir]
 }
 
-// Survey is the state of the folders at one moment.
+// Survey is the result of inspecting the folders at one moment.
 type Survey struct {
-	Grants   []Grant // for new workers
+	Grants   []Grant // directories that new workers may read
 	Problems []Problem
 
 	policy *Policy

@@ -85,7 +85,7 @@ func (g *Group) Grow(slots int) error {
 		}
 		g.FDs = append(g.FDs, fd)
 		if g.Congestion != "" {
-			_ = setCongestion(fd, g.Congestion) // it has worked for the others
+			_ = setCongestion(fd, g.Congestion) // it has worked for the other sockets
 		}
 	}
 	return nil

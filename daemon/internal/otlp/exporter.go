@@ -20,7 +20,7 @@ const (
 	batchSize   = 512 << 10        // a batch is full at this many bytes
 	maxBatches  = 16               // queue length at which further spans are dropped
 	batchDelay  = time.Second      // how long a batch waits for more spans
-	maxAttempts = 6                // for one batch
+	maxAttempts = 6                // attempts to send one batch
 	firstRetry  = time.Second      // doubles with each attempt
 	maxRetry    = 30 * time.Second // also bounds Retry-After
 )

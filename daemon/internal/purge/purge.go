@@ -33,7 +33,7 @@ var (
 )
 
 const (
-	purgesFile    = "purges.json" // in data_dir
+	purgesFile    = "purges.json" // file name in data_dir
 	maxPurges     = 256
 	maxPurgeBytes = 32 << 10
 	purgeAgain    = 5 * time.Second // retry interval for a purge that the workers did not execute
@@ -46,7 +46,7 @@ type purgeLog struct {
 	ID      string           `json:"id"`
 	Time    int64            `json:"time,omitempty"` // time of the last purge, in Unix seconds
 	Dropped uint64           `json:"dropped,omitempty"`
-	Purges  []api.CachePurge `json:"purges"` // numbers Dropped+1 and following
+	Purges  []api.CachePurge `json:"purges"` // numbered from Dropped+1
 }
 
 // purgeMark is the number of a purge in a log.
@@ -120,7 +120,7 @@ func New(o Options) (p *Purger, warning string) {
 func (p *Purger) Wake() {
 	select {
 	case p.wake <- struct{}{}:
-	default: // a token is already there
+	default: // a wake-up is already pending
 	}
 }
 
@@ -128,7 +128,7 @@ type purgeLabels struct{ scope, result string }
 
 type purgeCount struct {
 	purges uint64
-	took   time.Duration // in total
+	took   time.Duration // total duration of these purges
 }
 
 func (l *purgeLog) last() uint64 { return l.Dropped + uint64(len(l.Purges)) }

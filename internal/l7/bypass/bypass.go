@@ -80,7 +80,7 @@ type search struct {
 	err   error
 }
 
-// outcome is the treatment of a request by the proxy.
+// outcome describes how the proxy would handle a request.
 type outcome struct {
 	request
 	session   *l7.Session

@@ -17,7 +17,7 @@ type index struct {
 	rewriting  map[place][]*route.Rule // by pool, and by host for all pools
 	hosts      map[string][]string     // up to maxHosts hosts for each pool
 
-	indexed    map[*config.Listener]bool // the router has built its table
+	indexed    map[*config.Listener]bool // listeners whose route table has been built
 	rewriters  map[*config.FilterSpec]l7.Filter
 	checks     map[*config.FilterSpec]check
 	conditions map[*config.FilterSpec]*route.Condition

@@ -135,8 +135,8 @@ func (d *Disk) Close() error {
 // segment is the one that this process writes. It belongs to the writing goroutine.
 type segment struct {
 	open   bool
-	number uint64 // place in the ring
-	next   int64  // offset behind the last record
+	number uint64 // index in the ring of segments
+	next   int64  // offset just after the last record
 	table  table
 }
 

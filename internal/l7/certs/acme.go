@@ -59,7 +59,7 @@ func newChallenges(c *config.Config, files map[string][]byte) (*Challenges, erro
 	for _, f := range certificates {
 		for _, name := range f.ACME {
 			if strings.Contains(name, ":") {
-				name = "[" + name + "]" // as in Host
+				name = "[" + name + "]" // bracketed, as in the Host header
 			}
 			all.names[name] = true
 		}

@@ -26,7 +26,7 @@ type requestedNames struct {
 	mu      sync.Mutex // guards the fields below
 	names   map[string]*requestedName
 	entries fairshare.Queue[string]        // the keys of names
-	new     fairshare.Queue[string]        // not collected yet
+	new     fairshare.Queue[string]        // names that the supervisor has not collected yet
 	waiting fairshare.Queue[chan struct{}] // each channel is closed if its handshake is evicted from the queue
 	changed chan struct{}                  // closed with the next configuration
 }

@@ -21,7 +21,7 @@ type Gate struct {
 	isStanding bool      // a waiter has waited for standingAfter, and the queue has not been empty since
 	since      time.Time // when the current shortWait began
 	served     int       // waiters that have got a slot in that period
-	lastServed int       // the same for the period before
+	lastServed int       // value of served in the previous period
 }
 
 type waiter struct {
@@ -61,7 +61,7 @@ func (g *Gate) Acquire(ctx context.Context, c Client) error {
 	defer g.mu.Unlock()
 	g.waiting.Remove(own)
 	select {
-	case err := <-own.Value.result: // it arrived meanwhile
+	case err := <-own.Value.result: // the result arrived meanwhile
 		return err
 	default:
 		return ctx.Err()

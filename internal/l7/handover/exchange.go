@@ -52,9 +52,9 @@ type Request struct {
 
 	GeneratedKey bool  `json:"generated_key,omitempty"` // the client of an extended CONNECT sent no Sec-WebSocket-Key
 	MaxBody      int64 `json:"max_body,omitempty"`
-	Complete     bool  `json:"complete,omitempty"` // in a tunnel: the client has closed its direction
+	Complete     bool  `json:"complete,omitempty"` // the request has ended; in a tunnel, the client closed its side
 	Paused       bool  `json:"paused,omitempty"`
-	HasInterim   bool  `json:"has_interim,omitempty"` // the client has a 1xx response
+	HasInterim   bool  `json:"has_interim,omitempty"` // the client has received a 1xx response
 }
 
 // Response is the head of a response after the Response phases, and the progress of its body. Status 101 is a tunnel.
@@ -69,7 +69,7 @@ type Response struct {
 
 // Attempt is the attempt in progress, and what a retry needs.
 type Attempt struct {
-	Number         int    `json:"number"`                // from 1
+	Number         int    `json:"number"`                // counts from 1
 	Unprocessed    int    `json:"unprocessed,omitempty"` // earlier attempts that no backend processed
 	MaybeProcessed bool   `json:"maybe_processed,omitempty"`
 	ByBalancer     bool   `json:"by_balancer,omitempty"`
@@ -81,12 +81,12 @@ type Attempt struct {
 	Connect      bool   `json:"connect,omitempty"`       // the backend got an extended CONNECT
 	WebSocketKey []byte `json:"websocket_key,omitempty"` // the key that the backend's response must confirm
 
-	CanReplay bool   `json:"can_replay,omitempty"` // Body has all bytes so far
+	CanReplay bool   `json:"can_replay,omitempty"` // Body holds the whole request body so far
 	Body      []byte `json:"body,omitempty"`
 	Trailers  Fields `json:"trailers,omitempty"`
 }
 
-// Times are the instants of an exchange.
+// Times holds the timestamps and pending timeouts of an exchange.
 type Times struct {
 	Start time.Time     `json:"start"`
 	Age   time.Duration `json:"age"`

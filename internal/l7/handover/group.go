@@ -113,13 +113,13 @@ type Relay struct {
 	BytesOut    int64         `json:"out,omitempty"`
 }
 
-// BackendID is lb.BackendID.
+// BackendID is the wire form of lb.BackendID.
 type BackendID struct {
 	Pool    string `json:"pool"`
 	Address string `json:"address"`
 }
 
-// ID converts b.
+// ID converts b to an lb.BackendID.
 func (b BackendID) ID() lb.BackendID { return lb.BackendID(b) }
 
 // Backend is an HTTP connection to a backend, with at least one exchange. It serves no further request. Exactly one of H1

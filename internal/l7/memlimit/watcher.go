@@ -46,7 +46,7 @@ type Watcher struct {
 	gcCycles      uint64           // garbage collections so far
 	lastGC        time.Time        // when a new collection was first seen
 	lastFree      time.Time
-	lastFreeCycle uint64 // gcCycles at that time
+	lastFreeCycle uint64 // gcCycles at lastFree
 	freeInterval  time.Duration
 	usedAfterFree int64 // bytes in use after the last call of debug.FreeOSMemory
 	LastWarning   time.Time

@@ -20,7 +20,7 @@ const nodesHost = "cache.invalid"
 // Field is the header that carries the content of requests and responses between nodes.
 const Field = "cirque-cache"
 
-// nodeCallRoute has the timeouts of messages between nodes.
+// nodeCallRoute sets the timeouts for messages between nodes.
 var nodeCallRoute = &engine.Route{Route: stock.Route{Route: l7.Route{Name: "route:0"}, Config: &config.Route{
 	Timeout: config.RouteTimeout{Request: CallWait, Idle: CallWait / 2, Total: CallWait}, Retry: new(config.Retry),
 }}}

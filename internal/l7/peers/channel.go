@@ -117,7 +117,7 @@ func (c *Channel) prewarm(t *engine.Thread) {
 // maxNodeConnections is how many connections of other nodes the workers of a node accept.
 const maxNodeConnections = 4096
 
-// nodesPool has the limits for connections to another node.
+// nodesPool sets the limits for connections to another node.
 var nodesPool = config.Pool{Name: engine.PeerListener, Protocol: config.HTTP2, Connections: config.PoolLimits{
 	PerBackend: 64, Requests: 1024, IdleTimeout: 4 * time.Minute, MaxAge: time.Hour, ConnectTimeout: 2 * time.Second,
 }}

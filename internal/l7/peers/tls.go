@@ -18,7 +18,7 @@ import (
 // only this public key or, during a key rotation, the public key derived from the other cluster key. Names and dates in
 // the certificates have no meaning.
 
-// nodeTLS has the TLS configurations for connections between nodes.
+// nodeTLS holds the TLS configurations for connections between nodes.
 type nodeTLS struct {
 	Client, server *tls.Config
 	digest         [32]byte // digest of the cluster secrets

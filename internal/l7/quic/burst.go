@@ -18,7 +18,7 @@ type burst struct {
 
 	mu            sync.Mutex
 	data, control []byte
-	timer         *time.Timer // nil unless it runs
+	timer         *time.Timer // nil unless a flush is scheduled
 }
 
 const (

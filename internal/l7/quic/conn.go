@@ -35,7 +35,7 @@ type Conn struct {
 	prioritized bool       // whether any stream's priority has been changed
 	writers     []*Stream  // streams with a runWrite in progress, longest waiting first
 	overtaken   int        // bytes that other streams have sent since writers[0] became first
-	leftovers   []leftover // the oldest first
+	leftovers   []leftover // short responses that may be unsent, oldest first
 }
 
 // start passes the connection to the owner, and its streams from then on.
@@ -113,7 +113,7 @@ func (c *Conn) Close(code uint64, reason string) {
 	c.socket.leaving.Go(func() { c.raw.CloseWithError(quicgo.ApplicationErrorCode(code), reason) }) // it waits for a goroutine
 }
 
-// Refuse ends a connection that has no user.
+// Refuse ends a connection for which SetUser was not called.
 func (c *Conn) Refuse() {
 	c.socket.leaving.Go(func() { c.raw.CloseWithError(quicgo.ApplicationErrorCode(refusedCode), "") })
 }

@@ -24,7 +24,7 @@ const (
 	maxHandshakes    = 1024
 )
 
-// Policy is the treatment of a new client.
+// Policy says how the socket treats a new client.
 type Policy struct {
 	Refuse    bool
 	Retry     bool       // the client must prove its address even if the socket is not busy

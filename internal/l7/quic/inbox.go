@@ -28,9 +28,9 @@ type inbox struct {
 }
 
 const (
-	maxSiblings  = 1024    // sockets of an address, with those of old workers
+	maxSiblings  = 1024    // sockets per address, including old workers' sockets
 	inboxLength  = 256     // packets
-	maxForwarded = 2 << 10 // bytes of a message; more than the longest packet that quic-go reads
+	maxForwarded = 2 << 10 // bytes per message; more than the longest packet that quic-go reads
 	linkBuffer   = 1 << 20 // bytes on the way to one sibling, if net.core.wmem_max permits it
 	acceptPause  = 100 * time.Millisecond
 )

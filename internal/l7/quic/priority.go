@@ -26,7 +26,7 @@ type leftover struct {
 	closedAt time.Duration
 }
 
-// priority has the parameters of RFC 9218.
+// priority holds a stream's priority parameters (RFC 9218).
 type priority struct {
 	urgency     int8
 	incremental bool
@@ -73,7 +73,7 @@ func (s *Stream) countSent(n int) int {
 	return n
 }
 
-// removeWriter follows a runWrite of n bytes.
+// removeWriter removes s from the writers after its runWrite has sent n bytes.
 func (c *Conn) removeWriter(s *Stream, n int) {
 	if s.promoted.Swap(0) > 0 {
 		s.applyPriority()

@@ -18,7 +18,7 @@ import (
 type StreamUser interface {
 	// Received delivers data, which is valid only during the call. If end is set, no more data follows.
 	Received(p []byte, end bool)
-	// Writable reports that output which Flush could not send at once was sent.
+	// Writable is called once the output that Flush could not send immediately has been sent.
 	Writable()
 	// Ended reports that the client reset the stream, or that the connection has ended. No other
 	// call follows.
@@ -34,7 +34,7 @@ type Stream struct {
 
 	opened bool // ConnUser.Opened was called
 	early  bool
-	over   bool // its user gets no further calls
+	over   bool // the stream's user gets no further calls
 
 	// Input. runRead sets the first two fields before it posts deliver, and then waits for resume.
 	input    []byte
@@ -45,7 +45,7 @@ type Stream struct {
 	held     bool // runRead waits until the stream is not paused
 
 	// Output.
-	output     []byte // waits for Flush
+	output     []byte // data that waits for Flush
 	direct     int    // bytes that Flush passed to quic-go since the last runWrite
 	writing    int    // size of the runWrite in progress, or 0 if there is none
 	sentAt     int64  // value of sent when runWrite began
@@ -55,7 +55,7 @@ type Stream struct {
 	closed     bool // the end was sent
 	sent       atomic.Int64
 	priority   priority
-	promoted   atomic.Int32 // bytes that it may still send regardless of its priority
+	promoted   atomic.Int32 // bytes the stream may still send regardless of its priority
 	stopWatch  func() bool  // ends the watch for STOP_SENDING
 }
 

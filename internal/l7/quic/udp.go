@@ -170,7 +170,7 @@ func describe(h *unix.Msghdr, vector *unix.Iovec, peer *sockaddr, data, control 
 }
 
 const (
-	batchSize  = 8        // messages of one system call
+	batchSize  = 8        // messages per system call
 	maxMessage = 64 << 10 // bytes of the packets that GRO joins
 	maxControl = 128      // bytes; an IPv4 packet on an IPv6 socket has the most, 120
 )

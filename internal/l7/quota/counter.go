@@ -2,7 +2,7 @@ package quota
 
 import "sync/atomic"
 
-// counter fills a cache line.
+// counter is the entry behind Table.Counter, padded to fill a cache line.
 type counter struct {
 	key, value atomic.Uint64
 	_          [48]byte

@@ -33,7 +33,7 @@ const (
 	useCount     = 1 << 19 // 4 MiB
 	counterCount = 1 << 15 // 2 MiB
 	visitCount   = 1 << 18 // 1 MiB
-	maxProcesses = 64      // with 2 MiB for each
+	maxProcesses = 64      // each process takes 2 MiB
 
 	processesAt = 4 << 10
 	ratesAt     = 8 << 10
@@ -231,7 +231,7 @@ func (t *Table) Collect() {
 	}
 }
 
-// bury ends the uses of a process that has stopped. The caller holds its lock.
+// bury releases the uses of a process that has stopped. The caller holds its lock.
 func (t *Table) bury(process int) {
 	if t.processes[process].Load() == 0 {
 		return
@@ -243,7 +243,7 @@ func (t *Table) bury(process int) {
 		}
 	}
 	t.processes[process].Store(0)
-	// Reading a page has allocated it.
+	// Reading the counts has allocated their pages, so free them again.
 	_ = unix.Madvise(unsafe.Slice((*byte)(unsafe.Pointer(&own[0])), useCount*4), unix.MADV_REMOVE)
 }
 

@@ -23,7 +23,7 @@ func (t *Table) Take(key uint64, at time.Time, interval, tolerance time.Duration
 	return max(0, t.take(key, at, interval, tolerance))
 }
 
-// take is Take with the result of Reserve.
+// take implements Take. Its result is signed, as Reserve describes.
 func (t *Table) take(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
 	now := int64(t.clock + at.Sub(t.started))
 	r := t.rateOf(key, now)

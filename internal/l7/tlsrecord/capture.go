@@ -12,9 +12,9 @@ import (
 type Fallback string
 
 const (
-	Off           Fallback = "off"           // by the configuration
+	Off           Fallback = "off"           // disabled by the configuration
 	FIPS          Fallback = "fips"          // only crypto/tls may construct nonces in that mode
-	OtherSuite    Fallback = "suite"         // CBC
+	OtherSuite    Fallback = "suite"         // an unsupported cipher suite, such as CBC
 	Renegotiation Fallback = "renegotiation" // a backend with TLS 1.2 may start another handshake
 	UnprovenKeys  Fallback = "keys"          // a secret is missing, or does not fit the records of the handshake
 )
@@ -31,7 +31,7 @@ type Capture struct {
 	clientSecret, serverSecret []byte // TLS 1.3
 	master                     []byte // TLS 1.2; in a resumption it comes from the session
 
-	sent      []byte // all records
+	sent      []byte // all records sent so far
 	last      []byte // the last record received, or its beginning
 	peerHello []byte // the beginning of the peer's first message
 }

@@ -21,7 +21,7 @@ const nonceSize = 12
 type suite struct {
 	id       uint16
 	tls13    bool
-	chacha   bool // otherwise AES-GCM
+	chacha   bool // ChaCha20-Poly1305 if set, otherwise AES-GCM
 	keySize  int
 	hashSize int
 }
