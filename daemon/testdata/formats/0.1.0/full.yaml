@@ -5,162 +5,167 @@
 node: # Name, address and directories of this node
   name: edge-1 # Name of this node, unique in the cluster
   address: 10.0.0.11 # IP address at which peers and backends reach this node
+  weight: 8 # Share of the cluster's new connections that this node gets, relative to the other nodes
   data_dir: /var/lib/lbd # Directory for state that survives a reboot
-  run_dir: /run/lbd # Directory for sockets and locks, emptied by a reboot
+  run_dir: /run/lbd # Directory for sockets and locks, which a reboot must empty
 
 workers: # Worker processes, which serve the listeners
   processes: 2 # Number of worker processes
-  threads: auto # Threads of each worker process
+  threads: auto # Number of threads in each worker process
   user: lbd # User that worker processes run as
   record_layer: true # Encrypt TLS records with lbd's own record layer after the handshake
-  locality: true # Bind new worker processes to NUMA nodes, and select the thread of a connection by its receive queue
+  locality: true # Keep the work for a connection close to the CPU that receives its packets
 
 fastpath: # Packet steering by eBPF programs in the kernel
   mode: auto # Mode of the XDP programs: auto, native, generic or off
   required: false # Refuse to start if the fast path cannot be loaded
   interfaces: [eth0] # Network interfaces that receive packets to VIPs
   pins: /sys/fs/bpf/lbd/edge-1 # Directory in the BPF file system that keeps programs and maps across restarts
-  nat_flows: 262144 # Limit of the flows of all `nat` services on this node
+  nat_flows: 262144 # Maximum number of flows in all `nat` services on this node
 
 announce: # How the network delivers packets to VIPs
   l2: # Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them
-    interfaces: [eth0] # Network interfaces in the networks of the VIPs
+    interfaces: [eth0] # Network interfaces that are attached to the VIPs' networks
   bgp: # Announce a route for each VIP to routers by BGP while this node is ready
     as: 65011 # AS number of this node
     peers: # Routers that get a route for each VIP while this node is ready
       - address: 10.0.0.1 # IP address of the router
         as: 65000 # AS number of the router
-        password_file: /etc/lbd/tor.key # File with the password of the session (TCP MD5, RFC 2385), which the router has as well
-        bfd: true # Detect failures within a second by BFD, which the router must support
-        communities: ["65000:100"] # Communities of the routes, such as `65000:100` or `65000:1:2`
+        password_file: /etc/lbd/tor.key # File with the session's password (TCP MD5, RFC 2385)
+        bfd: true # Detect failures within 1.5 s with BFD, which the router must support
+        bfd_interval: 300ms # Time between two BFD packets
+        bfd_multiplier: 5 # Number of intervals without a BFD packet after which the router removes the routes
+        communities: ["65000:100"] # BGP communities to attach to the routes, such as `65000:100` or `65000:1:2`
         multihop: false # Set this if the router is more than one hop away
-        source: 10.0.0.11 # Address of this node for the session
+        source: 10.0.0.11 # Source address of this node in the session
       - interface: eth1 # Interface with a link to the router, instead of `address` (unnumbered BGP)
         as: 65000
-        vips: ["192.0.2.0/24"] # VIPs that this router gets, as addresses or networks
+        vips: ["192.0.2.0/24"] # VIPs to announce to this router, as addresses or networks
 
-protect: # Blocks and rate limits by source address, for all listeners and services
+protect: # Block lists and rate limits by source address, for all listeners and services
   block: # Source networks whose packets are dropped
     - network: 203.0.113.0/24 # Network, such as `10.0.0.0/8`
     - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
-  allow: ["203.0.113.7/32"] # Source networks without rate limits
+  allow: ["203.0.113.7/32"] # Source networks that are exempt from rate limits and bans
   ban: # Rules that ban clients on all nodes, by name
     logins:
       statuses: "401,429" # Statuses of the responses that count, such as 401 and 429
-      responses: 20 # Number of such responses to one IPv4 address or IPv6 /64 that causes a ban
-      within: 1m # Time in which they count, from the first one
+      responses: 20 # Number of such responses to one client that causes a ban
+      within: 1m # Time window in which the responses are counted, starting with the first one
       for: 10m # Duration of the ban
+      max_banned: 25% # Largest share of the active clients that the rule may ban
       dry_run: true # Only list the clients in `lbctl ban list`, and continue to serve them
-  packets_per_second: 200000 # Packets per second that one IPv4 address or IPv6 /64 can send
-  syns_per_second: 1000 # New connections (TCP SYNs, QUIC handshakes) per second and IPv4 address or IPv6 /64
-  unknown_flows_per_second: 1000000 # Packets of unknown flows that each CPU forwards to other nodes, per second
+  ipv6_prefix: 56 # Prefix length of the IPv6 networks that count as one client
+  packets_per_second: 200000 # Packets per second that one client may send
+  syns_per_second: 1000 # New connections (TCP SYNs and QUIC handshakes) per second that one client may open
+  unknown_flows_per_second: 1000000 # Packets of unknown flows that each CPU may forward to other nodes per second
 
 cluster: # Membership of this node in a cluster
   name: edge # Name of the cluster
   bind: "10.0.0.11:7946" # Address and port for gossip, over UDP and TCP
   join: ["10.0.0.12:7946"] # Addresses (host:port) of other nodes, which this node contacts to join the cluster
   key_file: /etc/lbd/cluster.key # File with the keys that encrypt gossip; `lbctl cluster key new` prints a key
-  store: # An existing etcd that keeps the shared configuration
-    url: ["https://10.0.0.5:2379"] # URLs of its members, such as `https://10.0.0.5:2379`
+  store: # An existing etcd cluster that stores the shared configuration
+    url: ["https://10.0.0.5:2379"] # URLs of the etcd members, such as `https://10.0.0.5:2379`
     ca: /etc/lbd/etcd-ca.pem # PEM file with the CAs that sign the members' certificates
     cert: /etc/lbd/etcd.pem # PEM file with the client certificate
     key: /etc/lbd/etcd.key # PEM file with the private key of the client certificate
 
-log: # Level of the daemon's log, and the access log
+log: # The daemon's log level, and the access log
   level: info # Least severe level that the daemon logs to standard error: debug, info, warn or error
   access: "off" # Destination of the access log: `stdout`, an absolute path, `syslog`, or `off`
-  facility: local3 # Facility for syslog: user, daemon, local0, local1, local2, local3, local4, local5, local6 or local7
+  facility: local3 # Syslog facility: user, daemon, local0, local1, local2, local3, local4, local5, local6 or local7
   format: json # Format of the access log: json or combined
-  fields: { agent: "{header.user-agent}" } # Further fields of JSON lines, each a text with placeholders, such as `agent: "{header.user-agent}"`
-  redact: [default, pin] # Query parameters whose values are masked in logs; `*` stands for any text
+  fields: { agent: "{header.user-agent}" } # Extra fields in the JSON access log
+  redact: [default, pin] # Query parameters whose values are masked in logs; `*` matches any text
 
 trace: # Distributed tracing of HTTP requests with OpenTelemetry
   to: "https://otel.internal:4318" # URL of an OpenTelemetry collector that receives OTLP over HTTP
-  share: 1% # Share of the traces beginning at lbd that are sampled
-  keep: trusted # Requests that keep the trace they arrive with: always, trusted or never
+  share: 1% # Share of new traces that are sampled
+  keep: trusted # Which requests keep the trace that they arrive with: always, trusted or never
   service: edge # Name of lbd in traces (`service.name`)
-  headers: { x-tenant: shop } # Headers of the requests to the collector, such as an API key
+  headers: { x-tenant: shop } # Headers to send to the collector, such as an API key
   ca: /etc/lbd/ca.pem # PEM file with the CAs that sign the collector's certificate
 
 trusted: # Proxies whose X-Forwarded-* and Forwarded headers are trusted
   from: # Networks of the proxies
     - network: 10.9.0.0/16 # Network, such as `10.0.0.0/8`
     - file: /etc/lbd/cdn.lst # File with a network or an address on each line; `#` begins a comment
-  header: cf-connecting-ip # Header in which the proxies report the address of the client, such as `cf-connecting-ip`
+  header: cf-connecting-ip # Header in which the proxies report the client's address, such as `cf-connecting-ip`
 
-proxy_headers: # Headers that describe the proxy and the client to backends, besides X-Forwarded-*
+proxy_headers: # Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client
   forwarded: true # Add a Forwarded header (RFC 7239) to requests, besides X-Forwarded-*
-  forwarded_by: true # Add `by` to that header: the address and port to which the client connected
-  real_ip: true # Set X-Real-IP to the address of the client
-  port: true # Set X-Forwarded-Port to the port to which the client has connected
+  forwarded_by: true # Add the `by` parameter to the Forwarded header, with the address and port to which the client connected
+  real_ip: true # Set X-Real-IP to the client's address
+  port: true # Set X-Forwarded-Port to the port to which the client connected
   via: edge # Name of this proxy in the Via header of requests and responses
   underscores: false # Keep request headers whose names contain an underscore, such as gRPC metadata
 
 drain: # Graceful shutdown of connections
   timeout: 30s # Time that open connections get to finish after a shutdown or a drain begins
-  linger: 1h # Time for which an old worker serves the connections that cannot move to a new one
+  linger: 1h # How long an old worker keeps serving the connections that cannot move to a new one
 
 limits: # Limits on the resources that clients can use
   connections: 100000 # Maximum number of open client connections on this node
   per_client: 10000 # Maximum number of open connections per client on this node
   memory: auto # Maximum memory of each worker process
-  head: 64KiB # Maximum size of a request's or response's headers, with the first line
+  head: 64KiB # Maximum size of the headers of a request or response, including the first line
   fields: 100 # Maximum number of headers in a request or response
   uri: 16KiB # Maximum length of a request's URI
   body_rate: 256B # Minimum transfer rate of request and response bodies, in bytes per second
-  linger: 5m # Time to read and discard the rest of a rejected upload
+  linger: 5m # How long lbd reads and discards the rest of a rejected upload
 
-cache: # Memory and disks of the HTTP cache, which routes with the filter `cache` use
+cache: # Memory and disks for the HTTP cache, which is used by routes with the `cache` filter
   memory: auto # Memory for cached responses on this node, which all workers share
-  disk: # Files that extend the memory, one per device
+  disk: # Files that extend the cache beyond memory, one per device
     - file: /var/cache/lbd/a # Absolute path of the file, which lbd creates
       size: 1GiB # Size of the file, which lbd reserves on the device when it starts
-      timeout: 250ms # Time after which a read counts as a miss, and the cache asks the backend
-  share: false # Share one cache with the nodes of the cluster that also set this
+      timeout: 250ms # Timeout for a read from this disk
+  share: false # Share one cache with the other nodes of the cluster that set this
 
 admin: # Admin API, metrics and dashboard
   socket: /run/lbd/lbd.sock # Unix socket of the admin API, for root and the group lbd-admin
-  deploy_group: lbd-deploy # Group whose members may read the state, and drain and weigh backends
+  deploy_group: lbd-deploy # Group whose members may read the state, drain backends and override their weights
   read_only_socket: /run/lbd/lbd-ro.sock # Unix socket with read-only access for every user of the host, or `off`
   http: "127.0.0.1:9900" # Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`
 
-acme: # CA for certificates that lbd obtains and renews by itself, see `listeners.NAME.tls.certificates.acme`
+acme: # How lbd obtains and renews certificates from a CA
   email: ops@shop.example # Email address for the CA's notices about the account
   directory: letsencrypt # CA that issues the certificates: `letsencrypt`, `staging` or the URL of an ACME directory
-  ca: /etc/lbd/acme-ca.pem # PEM file with CAs that verify the server of `directory`
+  ca: /etc/lbd/acme-ca.pem # PEM file with the CAs that sign the ACME server's own certificate
   eab: # Credentials for CAs that issue only to customers (external account binding)
     id: kid-1 # Key identifier that the CA assigned
     key_file: /etc/lbd/eab.key # File with the key that the CA assigned, in base64url
-  dns: # How lbd creates the DNS records by which the CA verifies domains (DNS-01)
+  dns: # How lbd creates the DNS records with which the CA verifies domains (DNS-01)
     rfc2136: # DNS server that accepts dynamic updates (RFC 2136)
       server: "10.0.0.53:53" # Address of the server (host:port)
       key: lbd # Name of the TSIG key that signs the updates
       key_file: /etc/lbd/tsig.key # File with the secret of the TSIG key, in base64
       algorithm: hmac-sha256 # Algorithm of the TSIG key: hmac-sha256, hmac-sha512, hmac-sha384, hmac-sha224, hmac-sha1 or hmac-md5
-    exec: dns-hook # Program in the directory of the configuration file
-    wait: 10s # Time between the creation of a record and the request to the CA, for secondary DNS servers
+    exec: dns-hook # Program that creates and removes the records
+    wait: 10s # Delay between creating a record and asking the CA to verify it, so that secondary DNS servers can catch up
   on_demand: # Certificates for domains that no listener lists, such as those of a provider's customers
-    ask: "http://10.0.1.9/domains" # URL that decides about a domain
-    domains: ["*.apps.example"] # Permitted domains
-    per_hour: 50 # Largest number of new domains per hour, on all nodes together
+    ask: "http://10.0.1.9/domains" # URL that decides whether a domain may get a certificate
+    domains: ["*.apps.example"] # Domains that may get a certificate
+    per_hour: 50 # Maximum number of new domains per hour, on all nodes together
   profile: tlsserver # Certificate profile, such as `tlsserver` or `shortlived`
 
-include: [] # Files with further listeners, routes, pools and services, such as `sites/*.yaml`
+include: [] # Files with more listeners, routes, pools and services, such as `sites/*.yaml`
 
 listeners: # Addresses that the workers serve, by name
   web:
-    bind: "192.0.2.10:80" # IP address and port, or several
-    protocol: http # Protocol of the clients: http, https, tcp or tls
-    normalize: true # Send backends the normalized path: without `//`, `/../` and unneeded escapes such as `%61`
-    connections: 50000 # Maximum number of open connections of each address on this node, below `limits.connections`
-    fragments: drop # Treatment of IP fragments to a VIP: drop or hash
-    filters: [request_id] # Filters for all requests of the listener, also those without a route
-    timeout: # Time limits of all requests of the listener
-      request: 20s # Time from the end of the request to the response headers, for the last attempt
-      attempt: 5s # Time to the response headers while a retry is still possible
-      idle: 60s # Time without data inside a request or response body
-      tunnel: 2h # Time without data in a WebSocket or other upgraded connection, and in a gRPC stream
-      total: 12h # Time from the request headers to the end of the response, with all attempts
+    bind: "192.0.2.10:80" # IP address and port to listen on, or a list of them
+    protocol: http # Protocol that clients speak: http, https, tcp or tls
+    normalize: true # Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`
+    connections: 50000 # Maximum number of open connections to each of the listener's addresses on this node
+    fragments: drop # What to do with IP fragments to a VIP: drop or hash
+    filters: [request_id] # Filters for all requests to this listener, including those that match no route
+    timeout: # Timeouts for all requests to this listener
+      request: 20s # Time from the end of the request until the response headers arrive, in the last attempt
+      attempt: 5s # Time until the response headers arrive, in an attempt that can still be retried
+      idle: 60s # Longest pause in a request or response body
+      tunnel: 2h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
+      total: 12h # Time from the request headers to the end of the response, including all attempts
   tls:
     bind: "192.0.2.10:443"
     protocol: https
@@ -171,184 +176,184 @@ listeners: # Addresses that the workers serve, by name
         - directory: /etc/lbd/certs # Directory of certificates, instead of `cert` and `key`
         - acme: [shop.example, www.shop.example] # Domains and IP addresses of a certificate that lbd obtains and renews by ACME, instead of `cert` and `key`
       client_ca: /etc/lbd/clients.pem # PEM file with CAs for client certificates
-      client_auth: required # With `optional`, clients without a certificate are served too: required or optional
-      client_crl: /etc/lbd/clients.crl # File with revocation lists of the CAs in `client_ca`, in PEM or DER
-      strict_sni: false # Reject handshakes for a server name (SNI) that no certificate has
+      client_auth: required # Whether clients must present a certificate: required or optional
+      client_crl: /etc/lbd/clients.crl # File with the revocation lists of the CAs in `client_ca`, in PEM or DER
+      strict_sni: false # Reject handshakes whose server name (SNI) matches no certificate
       min_version: "1.2" # Oldest TLS version that clients can use: 1.2 or 1.3
-    proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front
+    proxy_protocol: # Accept the PROXY protocol, versions 1 and 2, from load balancers in front of lbd
       from: ["10.9.0.0/16"] # Networks whose connections must begin with a PROXY header
     early_hints: h2 # Clients that receive interim responses such as 103 Early Hints: h2, all or off
-    passthrough: { vpn.example: vpn } # Pools that get connections with these server names (SNI) without decryption, for protocols `https` and `tls`
+    passthrough: { vpn.example: vpn } # Pool for each server name (SNI) whose connections are forwarded without decryption
     keepalive_timeout: 75s # Time without a request after which an HTTP connection is closed
-    head_timeout: 10s # Time in which a client must send the whole head of a request
-    half_close: abort # Reaction to an HTTP/1 client that closes its sending side after a request: abort or serve
-    congestion_control: auto # Congestion control of TCP for new connections, such as `cubic`
+    head_timeout: 10s # Time within which a client must send all headers of a request
+    half_close: abort # What to do when an HTTP/1 client closes its sending side after a request: abort or serve
+    congestion_control: auto # TCP congestion control for new connections, such as `cubic`
   web3:
     bind: "192.0.2.11:443"
     protocol: https
     tls: { certificates: [{ cert: /etc/lbd/a.pem, key: /etc/lbd/a.key }] }
     http2: true # Serve HTTP/2
-    streams: 250 # Maximum number of concurrent requests on a connection of HTTP/2 or HTTP/3
-    goaway: auto # Order of GOAWAY and the last responses when an HTTP/2 connection drains: auto, first or last
-    http3: true # Serve HTTP/3 as well, on the same port over UDP, and announce it in the other responses by `Alt-Svc`
-    quic: # Handshakes of HTTP/3
-      early_data: true # Serve GET, HEAD and OPTIONS of returning clients one round trip earlier (0-RTT)
-      retry: auto # When new clients must prove their address, which takes one round trip: auto or always
+    streams: 250 # Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection
+    goaway: auto # Whether a draining HTTP/2 connection sends GOAWAY before or after its last responses: auto, first or last
+    http3: true # Also serve HTTP/3, on the same port over UDP
+    quic: # Settings for HTTP/3 handshakes
+      early_data: true # Serve GET, HEAD and OPTIONS requests from returning clients one round trip earlier (0-RTT)
+      retry: auto # When new clients must prove their address, which costs one round trip: auto or always
   imaps:
     bind: "192.0.2.10:993"
     protocol: tls
     tls:
       certificates: [{ cert: /etc/lbd/mail.pem, key: /etc/lbd/mail.key }]
       alpn: [imap] # Application protocols (ALPN) that the backends speak, for protocol `tls`, such as `imap`
-    server_names: { imap.example: mail } # Pools by the server name (SNI) that the client sends, for protocol `tls`
+    server_names: { imap.example: mail } # Pool for each server name (SNI) that clients send, for protocol `tls`
     pool: mail # Pool that receives the connections, for protocols `tcp` and `tls`
   db:
     bind: "192.0.2.10:5432"
     protocol: tcp
     pool: db # Pool that receives the connections, for protocol `tcp`
-    idle_timeout: 1h # Time without data in both directions after which a connection without HTTP is closed
+    idle_timeout: 1h # Time after which a `tcp` or `tls` connection is closed if no data flows in either direction
 
 routes: # Rules that assign HTTP requests to pools
-  - name: api # Name in logs, metrics and problems; routes may share one
+  - name: api # Name of the route in logs, metrics and problems
     match: # Conditions on the request; all of them must hold
       listener: [web, tls] # Names of listeners, one of which must receive the request
-      client: # Networks, one of which must contain the address of the client
+      client: # Networks, one of which must contain the client's address
         - network: 10.0.0.0/8 # Network, such as `10.0.0.0/8`
         - file: /etc/lbd/office.lst # File with a network or an address on each line; `#` begins a comment
       host: ["shop.example", "*.shop.example"] # Host names, one of which the request must have
-      sni: ["shop.*"] # Server names as in `host`, one of which the client must have sent in the TLS handshake
-      path: /api/ # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
+      sni: ["shop.*"] # Server names, one of which the client must have sent in the TLS handshake
+      path: /api/ # Path prefix, in whole segments: `/api` matches /api/x, but not /apix
       method: [GET, POST] # Request methods, one of which the request must have
       header: { x-canary: "1" } # Request headers, all of which must match
       query: { version: "2" } # Query parameters, with values as in `header`
       cookie: { beta: true } # Cookies, with values as in `header`
-      not: # Conditions of requests that do not match
-        - client: # Networks, one of which must contain the address of the client
+      not: # Conditions that exclude requests from the match
+        - client: # Networks, one of which must contain the client's address
             - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
             - file: /etc/lbd/guests.lst # File with a network or an address on each line; `#` begins a comment
           host: ["test.shop.example"] # Host names, one of which the request must have
-          sni: ["~^test[0-9]+[.]"] # Server names as in `host`, one of which the client must have sent in the TLS handshake
-          path: =/api/health # Path prefix, which ends at a slash: `/api` matches /api/x, not /apix
+          sni: ["~^test[0-9]+[.]"] # Server names, one of which the client must have sent in the TLS handshake
+          path: =/api/health # Path prefix, in whole segments: `/api` matches /api/x, but not /apix
           method: [GET] # Request methods, one of which the request must have
           header: { x-probe: "1" } # Request headers, all of which must match
           query: { probe: "1" } # Query parameters, with values as in `header`
           cookie: { probe: "~^(1|yes)$" } # Cookies, with values as in `header`
     filters: # Filters, applied to requests in this order and to responses in reverse order
-      - request_id: # Give each request an ID, which backends, clients and the access log see
-          header: x-request-id # Header with the ID, in the request to the backend and in the response
-          keep: trusted # Requests that keep the ID they arrive with: trusted, always or never
-      - error_page: # Send a page of your own instead of the proxy's text for errors
+      - request_id: # Give each request an ID, which is sent to the backend and the client, and appears in the access log
+          header: x-request-id # Header that carries the ID, both in the request to the backend and in the response
+          keep: trusted # Which requests keep the ID that they arrive with: trusted, always or never
+      - error_page: # Send your own error page instead of the proxy's error text
           file: /etc/lbd/sorry.html # File with the page
-          status: 500-599 # Statuses of the responses that get the page
-          backends: false # Also replace the responses of backends that have such a status, except for gRPC
-      - access: # Allow or reject requests by the network of the client
-          allow: ["10.0.0.0/8"] # Networks whose requests pass
+          status: 500-599 # Response statuses for which the page is sent
+          backends: false # Also replace backend responses that have one of these statuses, except for gRPC responses
+      - access: # Allow or reject requests by the client's network
+          allow: ["10.0.0.0/8"] # Networks whose requests are allowed
           deny: ["10.6.0.0/16"] # Networks whose requests get a 403
-      - rate_limit: # Limit the rate and the number of concurrent requests
+      - rate_limit: # Limit the request rate and the number of concurrent requests
           per_second: 50 # Average number of requests per second
-          burst: 100 # Number of requests that can arrive at once within the rate
-          wait: 2s # Longest delay of a request above rate and burst, which then continues at the rate
+          burst: 100 # Number of requests that may arrive at once without exceeding the rate limit
+          wait: 2s # Maximum time for which lbd delays a request that exceeds `per_second` and `burst`
           in_flight: 20 # Maximum number of concurrent requests
-          by: client # Requests that share a limit
-          over: node # Nodes that count together: node or cluster
-          name: api # Name under which limits of any listeners and routes count together
-          dry_run: false # Reject and delay nothing, and report such requests in the access log and in `lbd_filter_events_total`
+          by: client # Which requests share a limit
+          over: node # Where requests are counted: node or cluster
+          name: api # Name of a shared limit
+          dry_run: false # Do not reject or delay requests over the limit
         when: { method: [POST, PUT] } # Apply the filter beside this key only to requests that match
         unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter beside this key for requests that match
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
-          users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names with hashes of their passwords, as `lbctl password` prints them
+          users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names and their password hashes, as `lbctl password` prints them
           file: /etc/lbd/shop.htpasswd # File with more users, one `name:hash` per line, as `htpasswd` writes it
           header: x-user # Request header that carries the user name to the backend
-      - forward_auth: # Ask a sign-on gateway, such as oauth2-proxy or Authelia, whether a request is allowed
-          pool: sso # Pool of the gateway
-          path: / # Path of the gateway that verifies requests
-          headers: { x-original-url: "{url}" } # Headers that only the gateway gets, such as `x-original-url: "{url}"`
-          sign_in: "/oauth2/start?rd={url}" # Page to which a client is redirected (302) if the gateway responds with 401: a path or a URL, such as `/oauth2/start?rd={url}`
-          copy: [x-auth-request-email] # Response headers of the gateway that the request gets, such as the name of the user
-          cache: 10s # Time for which a 2xx also applies to equal requests
+      - forward_auth: # Ask a single sign-on (SSO) gateway, such as oauth2-proxy or Authelia, whether a request is allowed
+          pool: sso # Pool that contains the gateway
+          path: / # Path at which the gateway verifies requests
+          headers: { x-original-url: "{url}" } # Headers that are sent only to the gateway, such as `x-original-url: "{url}"`
+          sign_in: "/oauth2/start?rd={url}" # Page to which the client is redirected (302) if the gateway responds with 401
+          copy: [x-auth-request-email] # Headers to copy from the gateway's response into the request, such as one with the user name
+          cache: 10s # How long lbd reuses a 2xx from the gateway for identical requests
       - jwt: # Require a signed token (JWT) in the header `Authorization: Bearer`, and verify it without a gateway
-          issuer: "https://id.example" # Issuer of the tokens, exactly as in their claim `iss`
-          audience: api # Names of this API at the issuer
-          keys: "https://id.example/jwks.json" # Public keys of the issuer (JWKS): a file, or a URL that `pool` serves
+          issuer: "https://id.example" # Issuer of the tokens, exactly as it appears in their `iss` claim
+          audience: api # Names under which the issuer knows this API
+          keys: "https://id.example/jwks.json" # The issuer's public keys (JWKS): a file, or a URL that `pool` serves
           pool: id # Pool that serves the URL in `keys`
-          claims: { x-user: sub } # Request headers that the backend gets, each with a claim of the token
-          leeway: 30s # Tolerated difference between the clocks of this node and of the issuer
-      - cors: # Allow pages of other origins to send requests (CORS), and answer preflight requests
-          origins: ["https://shop.example"] # Origins whose pages can read responses: `https://shop.example`, `https://*.shop.example` or `*`
-          methods: [GET, POST] # Request methods that these pages can use
-          headers: [x-cart] # Request headers that these pages can set, besides those that every page can
-          expose: [x-request-id] # Response headers that these pages can read, besides those that every page can
+          claims: { x-user: sub } # Claims to pass to the backend, as a map from request header name to claim name
+          leeway: 30s # Tolerated difference between this node's clock and the issuer's clock
+      - cors: # Allow pages from other origins to send requests (CORS), and answer preflight requests
+          origins: ["https://shop.example"] # Origins whose pages may read responses, such as `https://shop.example`, `https://*.shop.example` or `*`
+          methods: [GET, POST] # Request methods that pages from the allowed origins may use
+          headers: [x-cart] # Request headers that pages from the allowed origins may set, in addition to those that CORS always permits
+          expose: [x-request-id] # Response headers that pages from the allowed origins may read, in addition to those that CORS always exposes
           credentials: true # Allow requests with cookies and other credentials
-          max_age: 10m # Time for which browsers cache the response to a preflight request
+          max_age: 10m # How long browsers may cache the response to a preflight request
       - body: # Limit the size of request bodies, and read them before a backend is selected
-          max: 50MiB # Largest body of a request; a longer one gets a 413
-          buffer: 1MiB # Bytes of a body that are read before a backend is selected, so that slow uploads occupy none
-      - grpc_web: # Translate gRPC-Web requests of browsers to gRPC
-      - cache: # Store responses and serve later requests with them (HTTP cache)
-          ttl: 10m # Lifetime of responses that state none
-          heuristic: false # Derive a missing lifetime from Last-Modified: a tenth of the time since then, at most a day
-          stale: # Use of stale responses, unless a response has its own directives for it
-            revalidate: 30s # Time after the lifetime in which the stale response is served while the cache gets a new one
-            error: 1h # Time after the lifetime in which the stale response is served if the backend fails
+          max: 50MiB # Maximum size of a request body
+          buffer: 1MiB # How much of a request body lbd reads before it selects a backend, so that slow uploads do not occupy a backend
+      - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
+      - cache: # Store responses and reuse them for later requests (HTTP cache)
+          ttl: 10m # Lifetime of responses that do not state their own
+          heuristic: false # If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at most a day
+          stale: # When the cache may serve stale responses
+            revalidate: 30s # How long after its expiry a response is still served while the cache fetches a new one
+            error: 1h # How long after its expiry a response is still served if the backend fails
           max_object: 1GiB # Maximum size of a stored response
-          key: # Parts of requests that select the response, besides scheme, host, path and query
-            without: ["utm_*", fbclid] # Query parameters without influence on the response, such as `utm_*`
-            header: [x-country] # Request headers whose values select the response
-            cookie: [currency] # Cookies whose values select the response
-          cookies: keep # Treatment of the cookies that are not in `key`: keep or drop
-          status: true # Add the response header Cache-Status (RFC 9211), which shows the decision of the cache
-          reload: off # Clients that can get a new response with Cache-Control: no-cache: off, trusted or all
+          key: # Parts of a request that make up the cache key, in addition to the scheme, host, path and query
+            without: ["utm_*", fbclid] # Query parameters that do not affect the response, such as `utm_*`
+            header: [x-country] # Request headers whose values are part of the cache key
+            cookie: [currency] # Cookies whose values are part of the cache key
+          cookies: keep # What happens to cookies that are not in `key`: keep or drop
+          status: true # Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request
+          reload: off # Clients that may force a fresh response by sending `Cache-Control: no-cache`: off, trusted or all
       - compress: # Compress responses for clients that accept it
-          encodings: [zstd, br, gzip] # Encodings in order of preference, if the client accepts several equally
-          min: 1KiB # Minimum size of a response
-          types: ["text/*", application/json] # Media types of the responses, such as `text/*`
-      - headers: # Remove, edit, set and add headers of requests and responses
+          encodings: [zstd, br, gzip] # Encodings to offer, in order of preference
+          min: 1KiB # Minimum response size
+          types: ["text/*", application/json] # Media types to compress, such as `text/*`
+      - headers: # Remove, edit, set and add request and response headers
           request: # Changes to the request that the backend receives
-            remove: [x-debug] # Names of headers to remove; `*` stands for any text, as in `x-b3-*`
-            replace: # Replacements in the values of headers, one or a list for each name
+            remove: [x-debug] # Names of headers to remove
+            replace: # Search-and-replace rules for header values: one rule or a list of rules for each header name
               origin:
-                - regex: "^https:" # Regular expression (RE2); each match in the value is replaced by `to`
-                  to: "http:" # Replacement for each match, in which `$1` is the text of the first group
+                - regex: "^https:" # Regular expression (RE2)
+                  to: "http:" # Text that replaces each match
             set: { x-edge: "1" } # Headers to set
             add: { x-feature: cart } # Headers to add
           response: # Changes to the response that the client receives
-            status: 200-399 # Statuses of the responses that are changed, such as `200-399`
-            remove: [server] # Names of headers to remove; `*` stands for any text, as in `x-b3-*`
-            replace: # Replacements in the values of headers, one or a list for each name
+            status: 200-399 # Response statuses to which the changes apply, such as `200-399`
+            remove: [server] # Names of headers to remove
+            replace: # Search-and-replace rules for header values: one rule or a list of rules for each header name
               set-cookie:
-                - regex: "^(session=.*)" # Regular expression (RE2); each match in the value is replaced by `to`
-                  to: "$1; Secure" # Replacement for each match, in which `$1` is the text of the first group
+                - regex: "^(session=.*)" # Regular expression (RE2)
+                  to: "$1; Secure" # Text that replaces each match
             set: { x-frame-options: DENY } # Headers to set
             add: { link: "</app.css>; rel=preload" } # Headers to add
       - rewrite: # Change the path, the query and the Host header that the backend receives
-          prefix: /api # Path prefix to replace by `to`
-          to: /v2 # Replacement for the part of the path that matches
-          query: # Changes to the parameters of the query
+          prefix: /api # Path prefix to replace with `to`
+          to: /v2 # Text that replaces the matching part of the path, or the whole path if neither `prefix` nor `regex` is set
+          query: # Changes to the query parameters
             remove: [debug] # Names of parameters to remove
-            set: { site: shop } # Parameters to set, without escapes
+            set: { site: shop } # Parameters to set, written without percent-encoding
           host: origin.example # Host header that the backend receives
-          keep_urls: true # Leave the URLs in responses unchanged, because the backend writes them as clients see them
-      - mirror: # Send copies of requests to another pool, except those with a body over 64 KiB
+          keep_urls: true # Leave the URLs in responses unchanged
+      - mirror: # Send copies of requests to another pool
           pool: shop-canary # Pool that receives the copies
-          share: 10% # Share of the requests that are copied
-    timeout: # Time limits of requests
-      request: 30s # Time from the end of the request to the response headers, for the last attempt
-      attempt: 10s # Time to the response headers while a retry is still possible
-      idle: 60s # Time without data inside a request or response body
-      tunnel: 1h # Time without data in a WebSocket or other upgraded connection, and in a gRPC stream
-      total: 24h # Time from the request headers to the end of the response, with all attempts
-    retry: # Repetition of failed requests
-      attempts: 2 # Maximum number of attempts, with the first
-      on: [connect, reset, refused, timeout] # Failures after which a request is sent again
-      status: "502-504" # Status codes after which a request goes to another backend, such as `503` or `"502-504"`
-      methods: [GET, HEAD, OPTIONS, PUT, DELETE] # Methods of requests that two backends can receive
-      budget: 20% # Maximum share of retries among the requests to the pool in 10 s
+          share: 10% # Share of the requests to copy
+    timeout: # Timeouts for requests
+      request: 30s # Time from the end of the request until the response headers arrive, in the last attempt
+      attempt: 10s # Time until the response headers arrive, in an attempt that can still be retried
+      idle: 60s # Longest pause in a request or response body
+      tunnel: 1h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
+      total: 24h # Time from the request headers to the end of the response, including all attempts
+    retry: # When to retry failed requests
+      attempts: 2 # Maximum number of attempts, including the first
+      on: [connect, reset, refused, timeout] # Failures after which a request is retried
+      status: "502-504" # Status codes after which a request is retried on another backend, such as `503` or `"502-504"`
+      methods: [GET, HEAD, OPTIONS, PUT, DELETE] # Methods that are safe to send to a second backend
+      budget: 20% # Maximum share of the pool's requests that may be retries, measured over 10 s
     pool: shop # Pool that receives the requests
   - match: { host: shop.example, path: /user }
     filters:
       - rewrite:
-          regex: "^/user/([0-9]+)$" # Regular expression (RE2); each match in the path is replaced by `to`
+          regex: "^/user/([0-9]+)$" # Regular expression (RE2)
           to: /users/$1/profile
     pool: shop
   - match: { host: shop.example, path: /cart }
@@ -356,10 +361,10 @@ routes: # Rules that assign HTTP requests to pools
       shop: 90
       shop-canary:
         weight: 10 # Share of the requests, relative to the sum of all weights
-    promote: # Move the requests of a split to its canary in steps, or back if the canary is worse
-      canary: shop-canary # Pool of the split that has the new release
-      release: v2.4.1 # Name of the release in the canary
-      steps: [25%, 50%] # Shares of the canary between its weight in the split and 100%
+    promote: # Move the requests of a split to its canary in steps, or back if the canary performs worse
+      canary: shop-canary # Pool in the split that runs the new release
+      release: v2.4.1 # Name of the release that the canary runs
+      steps: [25%, 50%] # Shares of the requests that the canary gets, step by step, on its way to 100%
       after: 10m # Minimum duration of a step
       requests: 1000 # Minimum number of requests to each pool in a step, on all nodes together
       errors: +1% # Percentage points by which the canary's share of failed requests may exceed the stable pool's
@@ -370,20 +375,27 @@ routes: # Rules that assign HTTP requests to pools
       scheme: https # Scheme of the new URL: http or https
       host: shop.example # Host of the new URL, with a port if it needs one
       path: /welcome # Path of the new URL, optionally with a query and a fragment
-      query: keep # Whether the new URL has the query of the request: keep or drop
+      query: keep # Whether the new URL keeps the request's query: keep or drop
   - redirect:
-      merge_slashes: true # The new URL has the path of the request with one slash for each run of them
+      merge_slashes: true # Redirect to the request's path with repeated slashes merged, such as /a/b for /a//b
   - match: { path: =/robots.txt }
     respond: # Fixed response without a backend
       status: 200 # Status code
-      body: "User-agent: *\n" # Response body, sent as it stands
+      body: "User-agent: *\n" # Response body, sent exactly as written
       headers: { content-type: text/plain } # Response headers
   - match: { path: =/ip }
     respond:
       text: "{client}\n" # Response body with placeholders, such as `{client}`
   - match: { path: =/favicon.ico }
     respond:
-      file: /etc/lbd/favicon.ico # File with the response body, of at most 1 MiB
+      file: /etc/lbd/favicon.ico # File with the response body, up to 1 MiB
+  - match: { path: /app }
+    files: # Folder whose files the route serves
+      root: /srv/www # Absolute path of the folder
+      index: index.html # File to serve when a request names a folder
+      fallback: index.html # File below `root` to serve in place of missing files, for a single-page application
+  # Without this route, the last one would forward the requests for the API that the first one does not match.
+  - { match: { path: "~(?i)^/api(/|$)" }, respond: { status: 403 } }
   - pool: shop
 
 pools: # Groups of backends, by name
@@ -396,36 +408,37 @@ pools: # Groups of backends, by name
       key: /etc/lbd/c.key # PEM file with the private key of the client certificate
       insecure: false # Accept every certificate without verification
     balance: least_request # Load-balancing algorithm: ewma, round_robin, least_request, random, maglev, ring_hash or first
-    connections: # Connections to the backends
-      per_backend: 1024 # Maximum number of open connections per backend, from all worker processes of a node
-      wait: 10s # Time that a request waits when `per_backend` or `requests` is reached
-      requests: 200 # Maximum number of concurrent requests per backend, from all worker processes of a node
+    connections: # Limits and timeouts for connections to the backends
+      per_backend: 1024 # Maximum number of open connections per backend, summed over all worker processes of a node
+      wait: 10s # How long a request waits when a limit is reached, before it gets a 503
+      requests: 200 # Maximum number of concurrent requests per backend, summed over all worker processes of a node
+      adaptive: false # Limit concurrent requests automatically while the backends are overloaded
       idle: 128 # Maximum number of idle connections per backend and worker process
-      min_idle: 4 # Idle connections per backend and worker process that are opened in advance
+      min_idle: 4 # Number of idle connections to open in advance, per backend and worker process
       idle_timeout: 60s # Time after which an idle connection is closed
       max_age: 5m # Age after which a connection gets no new requests, shortened at random by up to 10 %
-      connect_timeout: 2s # Time to open a connection, with the TLS handshake
-    bind: "10.0.1.254" # Source address of connections and checks to the backends
+      connect_timeout: 2s # Timeout for opening a connection, including the TLS handshake
+    bind: "10.0.1.254" # Source address for connections and checks to the backends
     slow_start: 30s # Time over which a recovered backend's share of requests rises from 10 % to its full weight
-    panic: 50% # Minimum share of healthy backends; below it, others get requests as well
+    panic: 50% # Minimum share of healthy backends, below which other backends get requests too
     check: # Active health check
-      http: /healthz # Path of an HTTP check
-      expect: "200-299,304" # Status codes of a healthy backend, for `http`
+      http: /healthz # Path to request in an HTTP check
+      expect: "200-299,304" # Status codes that count as healthy, for `http`
       method: GET # Request method, for `http`: GET, HEAD, OPTIONS or POST
       body: ok # Text that the first 64 KiB of the response body must contain, for `http`
       host: shop.example # Host header of the request, for `http` and `grpc`
-      headers: { authorization: "Bearer 5f1c0e" } # Further headers of the request, for `http` and `grpc`
+      headers: { authorization: "Bearer 5f1c0e" } # Additional request headers, for `http` and `grpc`
       certificate: 7d # Fail the check if the backend's certificate expires within this time
       interval: 2s # Time between two checks of a backend, with 10 % jitter
-      fast: 500ms # Time between two checks while the results contradict the backend's state
+      fast: 500ms # Time between two checks while a backend is changing state, such as after its first failed check
       timeout: 1s # Time after which a check without a result fails
       rise: 2 # Successful checks in a row after which a backend is healthy
       fall: 3 # Failed checks in a row after which a backend is unhealthy
-      down: close # Treatment of the open connections and requests of a backend that is down; a busy one keeps them: keep or close
+      down: close # What happens to open connections and requests when a backend goes down: keep or close
     outlier: # Ejection of backends that fail more requests than the others (passive health checks)
-      consecutive_5xx: 5 # Failed requests (5xx, resets and timeouts) before an ejection, at least
+      consecutive_5xx: 5 # Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected
       eject: 15s # Time after which an ejected backend gets trial requests
-      max_ejected: 50% # Maximum share of backends that are ejected at the same time, but at least one of several
+      max_ejected: 50% # Maximum share of backends that can be ejected at the same time
     backends: # Backends of the pool
       - "10.0.1.1:8080"
       - address: "10.0.1.2:8080" # Address with a port, such as `192.0.2.1:80` or `[2001:db8::1]:80`, or `unix:/PATH`
@@ -433,14 +446,14 @@ pools: # Groups of backends, by name
         backup: true # Send requests to this backend only if no other is healthy
   shop-canary:
     fallback: shop # Pool that gets the requests and connections while this one has no healthy backend
-    proxy_protocol: v2 # Send a PROXY header, as text (`v1`) or binary (`v2`), with the client's address on each connection: v1 or v2
+    proxy_protocol: v2 # Send the client's address in a PROXY header on each connection: v1 or v2
     backends: ["10.0.1.9:8080"]
 
   # Backends from DNS, with one port for all addresses.
   addresses:
-    discover: # Discovery of further backends by DNS, from a file, an HTTP server or a registry
+    discover: # Source of additional backends: DNS, a file, an HTTP server or a registry
       dns: "app.internal:8080" # DNS name with a port; each A and AAAA address is a backend
-      servers: ["10.0.0.53:53"] # DNS servers
+      servers: ["10.0.0.53:53"] # DNS servers for `dns` and `srv`
   # Backends from SRV records, which have ports and weights.
   records:
     discover:
@@ -448,13 +461,13 @@ pools: # Groups of backends, by name
   # Backends from a file, and one that is always there.
   listed:
     discover:
-      file: /etc/lbd/listed.yaml # File with a list of backends, as under `backends`
+      file: /etc/lbd/listed.yaml # File with a list of backends, in the same form as `backends`
     backends: ["10.0.1.9:8080"]
 
   # Backends from an HTTP server, such as an inventory.
   inventory:
     discover:
-      http: "http://inventory.internal/shop.json" # URL of a list of backends, in JSON or YAML as under `backends`
+      http: "http://inventory.internal/shop.json" # URL that returns a list of backends, as JSON or YAML in the same form as `backends`
   # Backends from Consul.
   registry:
     discover:
@@ -462,15 +475,15 @@ pools: # Groups of backends, by name
         service: web # Name of the service
         tag: [prod] # Tags that each instance must have
         datacenter: east # Datacenter of the service
-      url: ["https://consul.internal:8501"] # URL of the API of `consul`, `etcd`, `kubernetes` or `docker`, also `unix:/PATH`
-      token_file: /etc/lbd/consul.token # File with the token for the API or the server of `http`
+      url: ["https://consul.internal:8501"] # API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`
+      token_file: /etc/lbd/consul.token # File with the token for the API, or for the `http` server
       ca: /etc/lbd/consul-ca.pem # PEM file with the CAs that sign the server's certificate
       cert: /etc/lbd/consul.pem # PEM file with the client certificate for the server
       key: /etc/lbd/consul.key # PEM file with the private key of the client certificate
   # Backends from etcd, one or more for each key.
   keys:
     discover:
-      etcd: # Keys in etcd with a prefix
+      etcd: # Keys in etcd that share a prefix
         prefix: /shop/backends/ # Prefix of the keys
   # Backends from Kubernetes, also outside of its network.
   pods:
@@ -478,14 +491,14 @@ pools: # Groups of backends, by name
       kubernetes: # Service in Kubernetes
         service: shop # Name of the service
         namespace: prod # Namespace of the service
-        port: http # Name of the port, or its number at the pods
+        port: http # Name of the port, or its number on the pods
       url: ["https://10.0.0.1:6443", "https://10.0.0.2:6443"]
       token_file: /etc/lbd/kubernetes.token
       ca: /etc/lbd/kubernetes-ca.pem
   # Backends in containers of this host.
   containers:
     discover:
-      docker: # Containers of Docker with a label, while they run and are not unhealthy
+      docker: # Docker containers with a label
         label: edge.pool=shop # Label of the containers, with or without a value
         port: 8080 # Port of the containers
         network: back # Network whose addresses are used
@@ -493,10 +506,10 @@ pools: # Groups of backends, by name
   # Consistent hashing: requests with the same key go to the same backend.
   by-header:
     balance: maglev
-    bounded_load: 1.25x # Load at which `maglev` and `ring_hash` send a key to another backend
-    hash: # Key of consistent hashing, for `maglev` and `ring_hash`
+    bounded_load: 1.25x # Load above which `maglev` and `ring_hash` send a key to another backend
+    hash: # Key for consistent hashing, for `maglev` and `ring_hash`
       header: x-user # Request header whose value selects the backend
-      regex: "^([^@]+)@" # Regular expression (RE2) with one group, which selects the part of the value that counts
+      regex: "^([^@]+)@" # Regular expression (RE2) with one group, which selects the part of the value to hash
     backends: ["10.0.1.5:8080"]
   by-cookie:
     balance: maglev
@@ -528,7 +541,7 @@ pools: # Groups of backends, by name
     sticky: # Cookie that keeps each client on the same backend
       cookie: edge # Name of the cookie
       max_age: 8h # Time without a request after which a session ends
-      drain_timeout: 15s # Time for which a draining backend keeps its sessions
+      drain_timeout: 15s # How long a draining backend keeps its sessions
     backends: ["10.0.1.5:8080"]
 
   vpn:
@@ -540,31 +553,31 @@ pools: # Groups of backends, by name
   db:
     check:
       tcp: true # Check that the backend accepts a TCP connection
-      tls: true # Use TLS for the check of a pool without `tls`, or of another port
-      send: "PING\r\n" # Text to send after the connection is open, for `tcp`; or as the datagram of `udp`
-      receive: PONG # Text that the first 64 KiB of the reply must contain, for `tcp`; or its first 1200 bytes, for `udp`
+      tls: true # Use TLS for the check, even if the pool has no `tls` or the check uses another port
+      send: "PING\r\n" # Text to send once a `tcp` check has connected, or in the datagram of a `udp` check
+      receive: PONG # Text that the reply must contain, in its first 64 KiB for `tcp` or its first 1200 bytes for `udp`
     backends: ["10.0.3.1:5432"]
   # Checks in the protocols of databases.
   mariadb:
     check:
-      mysql: # Sign in to MySQL or MariaDB
-        user: lbd_check # User that signs in
+      mysql: # Log in to MySQL or MariaDB
+        user: lbd_check # User to log in as
         password: 7c1e09b4 # Password of the user
-        role: primary # Role of a healthy backend: any, primary or replica
+        role: primary # Role that a healthy backend must have: any, primary or replica
     backends: ["10.0.3.5:3306"]
   standbys:
     check:
-      postgres: # Sign in to PostgreSQL
-        user: lbd_check # User that signs in
+      postgres: # Log in to PostgreSQL
+        user: lbd_check # User to log in as
         password: 7c1e09b4 # Password of the user
         database: shop # Database to connect to
-        role: replica # Role of a healthy backend: any, primary or replica
+        role: replica # Role that a healthy backend must have: any, primary or replica
     backends: ["10.0.3.6:5432"]
   redis:
     check:
       redis: # Send PING to Redis or Valkey
-        role: primary # Role of a healthy backend, as INFO reports it: any, primary or replica
-        user: lbd_check # User that signs in with `password`
+        role: primary # Role that a healthy backend must have, as INFO reports it: any, primary or replica
+        user: lbd_check # User to log in as, with `password`
         password: 7c1e09b4 # Password for AUTH
     backends: ["10.0.3.7:6379"]
   # A dialogue of text and bytes.
@@ -572,16 +585,16 @@ pools: # Groups of backends, by name
     check:
       tcp: true
       steps: # Dialogue in place of `send` and `receive`, for `tcp`
-        - receive: READY # Text that must follow within 64 KiB after the previous match
+        - receive: READY # Text that must arrive within 64 KiB after the previous match
         - send: "BINARY\r\n" # Text to send
         - send_hex: "00 01 ff" # Bytes to send, as pairs of hexadecimal digits
-          receive_hex: "00 81" # Bytes that must follow, written like `send_hex`
+          receive_hex: "00 81" # Bytes that must arrive, written like `send_hex`
     backends: ["10.0.3.8:4000"]
   # Checks of another server than the backend.
   patroni:
     check:
       http: /primary
-      port: 8008 # Port that is checked
+      port: 8008 # Port to check
     backends:
       - "10.0.3.2:5432"
       - address: "10.0.3.3:5432"
@@ -590,20 +603,20 @@ pools: # Groups of backends, by name
   watched:
     check:
       http: /status/printer
-      address: 10.0.9.4 # IP address that is checked
+      address: 10.0.9.4 # IP address to check
     backends: ["10.0.3.4:631"]
   calls:
     protocol: grpc
     check:
-      grpc: shop.Cart # Service name of a gRPC health check; "" is the whole server
+      grpc: shop.Cart # Service name for a gRPC health check; "" checks the whole server
     backends: ["10.0.4.1:9090"]
   logs:
     check:
-      udp: true # Send a datagram, which is empty without `send`
+      udp: true # Check the backend with a UDP datagram, which is empty unless `send` is set
     backends: ["10.0.2.3:514"]
   resolvers:
     check:
-      dns: example.com # Name for a DNS query by UDP, which must get the response code NOERROR
+      dns: example.com # Name to look up in a DNS check over UDP
       interval: 5s
     backends: ["10.0.2.1:53", "10.0.2.2:53"]
 
@@ -611,15 +624,15 @@ services: # L4 services, by name: the kernel forwards their packets to backends,
   dns:
     bind: "192.0.2.10:53" # VIP and port of the service
     protocol: udp # Transport protocol: tcp or udp
-    forward: ipip # Encapsulation of packets to backends: ipip, gue, l2 or nat
-    fragments: drop # Treatment of IP fragments: drop or hash
+    forward: ipip # How packets reach the backends: ipip, gue, l2 or nat
+    fragments: drop # What to do with IP fragments: drop or hash
     pool: resolvers # Pool that receives the packets
   dns-tcp:
     bind: "192.0.2.10:53"
     protocol: tcp
     forward: gue
-    affinity: client # `client` sends all flows of a client address to one backend
-    affinity_timeout: 10m # Time after its last packet for which a client keeps its backend although the pool changes
+    affinity: client # With `client`, all flows from one client address go to the same backend
+    affinity_timeout: 10m # How long after its last packet a client keeps its backend, even if the pool changes
     pool: resolvers
   dns-nat:
     bind: "192.0.2.10:5353"
