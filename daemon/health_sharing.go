@@ -58,8 +58,8 @@ func (d *daemon) loadHealthFile() {
 }
 
 // healthChanged reports a change in a backend's health. If the backend's role matters (a database primary), the results
-// are saved at once. Otherwise, after a crash, the next supervisor would consider the new primary down and close its
-// connections.
+// are saved at once. If the supervisor crashed before saving them, the next one would consider the new primary down and
+// close its connections.
 func (d *daemon) healthChanged(c health.Change) {
 	if c.To.Fails() {
 		d.node.RefreshNames(c.ID.Pool)

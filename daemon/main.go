@@ -120,9 +120,9 @@ func describeError(err error, command string) (string, int) {
 	return "lbd: " + err.Error(), exitError
 }
 
-// mayQuote reports whether errors on stderr may quote the offending configuration lines. A terminal always gets them. A
-// pipe or file may be a log, so it gets them only if every user of the host can read the configuration anyway. The
-// journal never gets them.
+// mayQuote reports whether errors on stderr may quote the offending configuration lines. Quoting is always allowed on a
+// terminal, and never in the journal. A pipe or file may be a log, so quoting there is allowed only if every user of
+// the host can read the configuration anyway.
 func mayQuote(es config.Errors) bool {
 	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil {
 		return true

@@ -11,6 +11,6 @@ import (
 func acceptNegativeSerials() {
 	const name = "x509negativeserial="
 	if set := os.Getenv("GODEBUG"); !strings.Contains(set, name) {
-		_ = os.Setenv("GODEBUG", strings.TrimPrefix(set+","+name+"1", ",")) // the name and the value are valid
+		_ = os.Setenv("GODEBUG", strings.TrimPrefix(set+","+name+"1", ",")) // cannot fail: the name and the value are valid
 	}
 }

@@ -52,8 +52,8 @@ func loadState(file string) (*node.State, error) {
 }
 
 // Bounds for retryOpen. If a supervisor is killed between forking a child and the child's exec, the child still holds
-// all descriptors, such as locks and listeners. The kernel then closes them in no particular order, so the others may
-// still be busy after the run_dir lock is free.
+// all descriptors, such as locks and listeners. The kernel then closes them in no particular order, so a listener or
+// another lock may still be busy after the run_dir lock is free.
 const (
 	openAttempts = 50
 	openPause    = 20 * time.Millisecond
@@ -195,7 +195,8 @@ func (d *daemon) listen() (err error) {
 			unix.Close(d.handover.Deploy)
 			d.handover.Deploy = 0
 		}
-		if d.http == nil && d.handover.HTTP > 0 { // the new address may overlap the old one; a restored previous binary listens again
+		// The new address may overlap the old one; if the previous binary is restored, it listens again.
+		if d.http == nil && d.handover.HTTP > 0 {
 			unix.Close(d.handover.HTTP)
 			d.handover.HTTP = 0
 		}
@@ -255,7 +256,7 @@ func (d *daemon) keyring() *handler.Keyring {
 func (d *daemon) openDatapath() (*datapath, error) {
 	o := pathOptions(d.config)
 	o.Log, o.Note = d.log, func(e lb.Event) { d.node.Note(e) }
-	// If the takeover fails, restore the previous binary, so that someone still updates its BPF programs.
+	// If the takeover fails, restore the previous binary, so that its BPF programs are not left without a supervisor.
 	o.Replaces = d.handover.revocable()
 	began := time.Now()
 	p, err := l4.Open(o)
@@ -340,8 +341,9 @@ func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
 	return l
 }
 
-// vipsOf returns the VIP addresses for which no node of the cluster answers ARP or neighbour discovery. The others
-// cannot be checked, because this node's kernel would not see the replies from its own BPF programs.
+// vipsOf returns the VIP addresses for which no node of the cluster answers ARP or neighbour discovery. VIPs that a
+// node does answer for cannot be checked, because this node's kernel would not see the replies from its own BPF
+// programs.
 func vipsOf(s *node.Snapshot) []netip.Addr {
 	var all []netip.Addr
 	for _, r := range s.Reach {

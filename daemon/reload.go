@@ -73,8 +73,8 @@ func adminSocket(file string) (socket string, rejected error) {
 	return "", rejected
 }
 
-// pendingReload is a reload that needs new processes. The next supervisor reads the file and replaces the workers. If either
-// fails, the previous supervisor returns with its settings.
+// pendingReload is a reload that needs new processes. The next supervisor reads the file and replaces the workers. If
+// either step fails, the previous supervisor is restored with its old settings.
 type pendingReload struct {
 	Request string          `json:"request,omitempty"` // the request ID; a client that repeats the request gets the result
 	By      string          `json:"by"`

@@ -34,8 +34,8 @@ func (d *daemon) resumeSessions() {
 	d.storedSessions = nil
 }
 
-// endSessions ends the BGP sessions, or passes them on if the previous binary is about to be restored or another
-// supervisor follows.
+// endSessions ends the BGP sessions. It passes them on instead if another supervisor follows, or if the previous binary
+// is about to be restored.
 func (d *daemon) endSessions() {
 	switch {
 	case d.speaker == nil: // the speaker was never opened

@@ -164,8 +164,8 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	return err
 }
 
-// failedWithFile marks a failed start that may succeed with the configuration that ran last. Any step can be the cause,
-// such as a missing certificate or a busy port, so the second attempt opens all parts again.
+// failedWithFile marks a failed start that may succeed with the last configuration that ran. The file can make any step
+// fail, for example through a missing certificate or a busy port. So the second attempt opens all parts again.
 type failedWithFile struct{ error }
 
 // startWith makes one attempt to start with the given state.
@@ -207,7 +207,8 @@ func (d *daemon) mayFallBack(err error) bool {
 	return err != nil && !isLocked && !d.handover.revocable() && d.state.CanFallBack()
 }
 
-// serve runs until a signal ends it, the first configuration fails, or an upgrade replaces this program with next.
+// serve runs until a signal ends it, the first configuration fails, or an upgrade replaces this program. In the last
+// case it returns the successor.
 func (d *daemon) serve() (next *successor, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -321,7 +322,7 @@ func (d *daemon) run(what string, f func() error) {
 	})
 }
 
-// During a slow start, lbd keeps asking systemd for more time, because its own time limits grow with the size of the
+// During a slow start, lbd keeps asking systemd for more time, because lbd's own time limits grow with the size of the
 // configuration.
 const (
 	extendEvery   = 30 * time.Second

@@ -21,7 +21,8 @@ func (d *daemon) runTraffic(ctx context.Context) error {
 	}
 }
 
-// idlePoolsEvery is how often a node that receives no SYNs sums the pool counters that its workers last reported.
+// idlePoolsEvery applies while a node receives no SYNs. It is how often the node then sums the pool counters that its
+// workers last reported.
 const idlePoolsEvery = 2 * time.Second
 
 // trafficCounter combines the fast path's SYN counts with the workers' counters.
@@ -97,9 +98,9 @@ func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 	}
 }
 
-// addAccepted adds the connections that the workers have accepted to counts. It removes listeners that are not expected
-// to accept any: those that drain, and all of them while no worker responds. In that case the kernel still completes
-// handshakes, but nobody counts them.
+// addAccepted adds to counts the connections that the workers have accepted. It removes draining listeners from counts,
+// because they are not expected to accept any. While no worker responds, it removes all listeners: the kernel then
+// still completes handshakes, but nobody counts the accepted connections.
 func (c *trafficCounter) addAccepted(counts map[netip.AddrPort]steering.Handshakes, samples []stats.Sample, s *node.Snapshot) {
 	before := c.accepted
 	c.accepted = acceptedByListener(samples)

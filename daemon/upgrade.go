@@ -194,8 +194,8 @@ func (d *daemon) upgrade(ctx context.Context, binary string, a api.ChangeOptions
 	return nil
 }
 
-// upgradeWorkers replaces the workers. With a Program.Config it only announces the upgrade, because only the next
-// supervisor has the new workers' configuration.
+// upgradeWorkers replaces the workers. With a Program.Config it only announces the upgrade, because the new workers'
+// configuration is compiled into the next supervisor.
 func (d *daemon) upgradeWorkers(ctx context.Context, program *os.File, l supervisor.Launch, a api.ChangeOptions) error {
 	if compiled != nil {
 		return d.node.AnnounceUpgrade(ctx, a)
@@ -208,7 +208,8 @@ func (d *daemon) upgradeWorkers(ctx context.Context, program *os.File, l supervi
 	return err
 }
 
-// upgradeAwaits returns what the upgrade that has started this supervisor still waits for, or "".
+// upgradeAwaits returns what the upgrade is still waiting for, or "". It refers to the upgrade that started this
+// supervisor.
 func (d *daemon) upgradeAwaits() string {
 	if what := d.awaits.Load(); what != nil {
 		return *what
@@ -248,7 +249,7 @@ type successor struct {
 	emptyCache bool // see handover.EmptyCache
 }
 
-// replaceBy lets serve execute a successor, unless another one is about to be executed.
+// replaceBy asks serve to execute a successor, unless another successor is already about to be executed.
 func (d *daemon) replaceBy(next *successor) {
 	select {
 	case d.successor <- next:

@@ -177,7 +177,7 @@ func (h *handover) revocable() bool {
 }
 
 // revert executes the previous binary again, and passes it the signals that were not handled. It returns only if there
-// is no previous binary to restore, or if the exec fails. The returned error then wraps the argument why.
+// is no previous binary to restore, or if the exec fails. The returned error then wraps the original failure.
 func (h *handover) revert(why error, missed chan os.Signal) error {
 	if why == nil || !h.revocable() {
 		return why
@@ -199,10 +199,10 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 
 // execute replaces this process. The successor gets the signals that were not handled.
 //
-// SIGUSR1 and SIGUSR2 stay blocked until the successor has installed its handlers. That does not work for the other
-// three signals: the Go runtime unblocks them early, and they would end the process. So SIGHUP and SIGINT are ignored
-// in the meantime. No reload is lost, because the successor reads the file afterwards. If SIGTERM ends the process, the
-// guard deals with it.
+// SIGUSR1 and SIGUSR2 stay blocked until the successor has installed its handlers. Blocking does not work for SIGHUP,
+// SIGINT and SIGTERM: the Go runtime unblocks them before the handlers exist, so they would end the process. SIGHUP and
+// SIGINT are therefore ignored in the meantime. No reload is lost, because the successor reads the file afterwards. If
+// SIGTERM ends the process, the guard deals with it.
 func (h *handover) execute(path string, missed chan os.Signal) error {
 	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
@@ -257,8 +257,9 @@ func blockSignals() {
 const signalTimeout = time.Second
 
 // pendingSignals returns the signals that this process has received but not handled. The Go runtime delivers signals in
-// batches, and late on a busy host. To flush them, the process sends itself SIGWINCH twice. When the first arrives, all
-// earlier batches have been delivered. When the second arrives, so has the rest of the first one's batch.
+// batches, and late on a busy host. To flush them, the process sends itself SIGWINCH twice. When the first SIGWINCH
+// arrives, all earlier batches have been delivered. When the second arrives, the batch that contained the first is
+// complete too.
 func pendingSignals(missed <-chan os.Signal) (all []int) {
 	if missed == nil {
 		return nil
@@ -519,8 +520,8 @@ func terminated(pidfd int) bool {
 // serving in the meantime.
 const restartGrace = 1500 * time.Millisecond
 
-// otherSupervisorStarted reports whether a supervisor other than the process with PID was has started. It tries to take
-// the lock only at the end, so as not to block a supervisor that is starting.
+// otherSupervisorStarted reports whether a new supervisor has started, that is, one whose PID differs from the given
+// one. It tries to take the lock only at the end, so as not to block a supervisor that is starting.
 func otherSupervisorStarted(dir string, was int) bool {
 	for end := time.Now().Add(restartGrace); time.Now().Before(end); time.Sleep(restartGrace / 30) {
 		if pid := supervisor.LockedBy(dir); pid != 0 && pid != was {

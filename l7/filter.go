@@ -22,8 +22,8 @@ type Filter struct {
 	Name string
 
 	// Blocking lets the filter's phases block: each runs on a goroutine while the request waits. Once 256 phases are in
-	// progress in a worker, only clients that have few of them may start more, up to 512 in total. Other requests get a
-	// 503.
+	// progress in a worker, only clients with few phases in progress may start more, up to 512 in total. Other requests
+	// get a 503.
 	Blocking bool
 
 	// MaxBlocking gives the filter its own limit on phases in progress, instead of the shared 256. Raise it for a
@@ -44,8 +44,9 @@ type Filter struct {
 	// name. So that clients cannot forge them, the proxy removes them from client headers and trailers before routing,
 	// on all listeners and routes.
 	//
-	// Headers that clients legitimately send, such as Authorization and Cookie, are an exception. They are removed only
-	// on this filter's route, and from other requests to the same backends. docs/guides/headers.md lists them.
+	// Headers that clients legitimately send, such as Authorization and Cookie, are an exception. The proxy removes
+	// them only from requests on this filter's route, and from other requests to the same backends.
+	// docs/guides/headers.md lists these headers.
 	Identity []string
 
 	// Cacheable allows the filter to come after `cache`, where it runs only when the cache fetches a response. Set it
@@ -70,8 +71,9 @@ type Filter struct {
 	// the new prefix.
 	RewritesPath bool
 	// AddsNoRights declares that the filter gives a request no additional rights at the backend. This matters for an
-	// ambiguous path, which backends may read as belonging to another route. The proxy serves such a path only through
-	// a route that has the filters of both routes, and whose other filters all set AddsNoRights.
+	// ambiguous path, which matches one route but which backends may read as belonging to another. The proxy serves
+	// such a path only through a route that has the filters of both routes. Any further filter on that route must set
+	// AddsNoRights.
 	AddsNoRights bool
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass it.
 	// The proxy then does not check their headers again.
@@ -112,10 +114,11 @@ type Filter struct {
 	// connections.
 	Connect func(*Conn) error
 
-	// Certificate acts as tls.Config.GetCertificate for a listener that has the filter, which then needs no certificate
-	// files. It runs off the loop for each full handshake, and may block until its argument's context ends with the
-	// handshake. Once 1024 calls are in progress in a worker, only clients that have few of them may start more. If it
-	// returns nil and no error, the listener's own certificates apply. An error or a panic fails the handshake.
+	// Certificate acts as tls.Config.GetCertificate for a listener that has the filter. Such a listener needs no
+	// certificate files. Certificate runs off the loop for each full handshake, and may block until the
+	// ClientHelloInfo's context ends, which happens when the handshake does. Once 1024 calls are in progress in a
+	// worker, only clients with few calls in progress may start more. If Certificate returns nil and no error, the
+	// listener's own certificates apply. An error or a panic fails the handshake.
 	Certificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 
 	// MaxBody limits the request body, in bytes; 0 means no limit. A larger Content-Length gets a 413 before ReadBody
@@ -137,8 +140,8 @@ type Filter struct {
 	// request reaches no backend.
 	Request func(*Session) (*Response, error)
 
-	// RequestBody receives the body in chunks, and returns the bytes that the backend gets instead of each. The bool
-	// marks the last chunk, which may be empty. The argument is valid only during the call; the result must stay
+	// RequestBody receives the body in chunks. For each chunk, it returns the bytes that the backend gets instead. The
+	// bool marks the last chunk, which may be empty. The argument is valid only during the call; the result must stay
 	// unchanged until the next call.
 	RequestBody func(*Session, []byte, bool) ([]byte, error)
 
@@ -177,8 +180,8 @@ type Filter struct {
 	Fail func(*Session, error) *Response
 
 	// Log runs once, after the last byte or an error. The error is nil for a complete response. If an upgrade moves the
-	// request to another worker, Log runs in the old worker at that moment with a nil error, unless Movable lets the
-	// new worker's filter continue the request.
+	// request to another worker, Log runs in the old worker at that moment, with a nil error. The exception is a
+	// request that the new worker's filter continues; see Movable.
 	Log func(*Session, error)
 
 	// Movable reports whether, in an upgrade, the same filter in another worker can continue this request. That is the
@@ -186,9 +189,9 @@ type Filter struct {
 	// the response has not begun, the new worker repeats the Upstream phase, which must not block, and discards its
 	// result.
 	//
-	// Without Movable, a request moves only after the client has received the response head, unless the filter has only
-	// Request and Log phases. A request never moves while a filter is reading a body. Movable runs on the loop, at any
-	// time after the request head was sent to the backend. See Always.
+	// If Movable is nil and the filter has phases other than Request and Log, a request moves only after the client has
+	// received the response head. A request never moves while a filter is reading a body. Movable runs on the loop, at
+	// any time after the request head was sent to the backend. See Always.
 	Movable func(*Session) bool
 
 	extras any // a *stock.Extras, or nil
@@ -217,8 +220,8 @@ type Conn struct {
 //
 // It runs for each route or listener that names the filter, and also when a configuration is validated. So it must
 // neither start goroutines nor open connections: use Filter.Start and Filter.Run for that. A reload keeps the existing
-// filter if nothing has changed in its settings, the files that they refer to, and its route's match or its listener's
-// name.
+// filter if all of these are unchanged: its settings, the files that they refer to, and its route's match or its
+// listener's name.
 type Builder func(Settings) (Filter, error)
 
 // Settings is the value under a filter's name in a configuration file.

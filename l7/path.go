@@ -58,8 +58,8 @@ func IsResolved(path string) bool {
 	return ok && resolved == path && strings.HasPrefix(path, "/") && !strings.Contains(path, "#")
 }
 
-// Readings returns a target's canonical path, followed by the other canonical paths as which some backends interpret
-// it. For example, some read /a;x/b and /a%2Fb as /a/b. It returns an error if the paths total more than 16 KiB.
+// Readings returns a target's canonical path, followed by the other canonical paths that some backends would take it
+// for. For example, some read /a;x/b and /a%2Fb as /a/b. It returns an error if the paths total more than 16 KiB.
 func Readings(target string) ([]string, error) {
 	paths := []string{CanonicalPath(target)}
 	path, unambiguous := urlpath.OfTarget(target)

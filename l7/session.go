@@ -139,9 +139,9 @@ func (s *Session) SetTimeout(d time.Duration) {
 }
 
 // Delay makes the request wait for d after this Request phase, without using a goroutine. The wait ends early if the
-// client leaves. Once 1024 requests are waiting in a worker, only clients that have few of them may add more, up to
-// 2048 in total. Other requests get a 429, as do those that would wait past their deadline. It does nothing if d is not
-// positive.
+// client leaves. Once 1024 requests are waiting in a worker, only clients with few waiting requests may add more, up to
+// 2048 in total. Other requests get a 429, as do those that would wait past their deadline. Delay does nothing if d is
+// not positive.
 func (s *Session) Delay(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.Delay(d)
@@ -178,10 +178,10 @@ func (s *Session) Count(filter, event string) {
 	}
 }
 
-// Observe adds a value to the histogram lbd_filter_values, labelled with name. The bucket bounds are 0, and 1 and 3
-// times each power of ten from 0.0001 to 1e9. A name consists of up to 64 lower-case letters, digits and underscores,
-// and all filters together can use 64 names. The proxy drops observations with other names or with values beyond ±1e15,
-// and counts them in lbd_filter_events_total.
+// Observe adds a value to the histogram lbd_filter_values, labelled with name. The bucket bounds are 0, 0.0001, 0.0003,
+// 0.001, 0.003 and so on, for each power of ten up to 1e9. A name consists of up to 64 lower-case letters, digits and
+// underscores, and all filters together can use 64 names. The proxy drops observations with other names or with values
+// beyond ±1e15, and counts them in lbd_filter_events_total.
 func (s *Session) Observe(name string, v float64) {
 	if s.proxy != nil && !s.proxy.Observe(name, v) {
 		s.Count("lbd", "value_dropped")

@@ -52,7 +52,7 @@ type Config struct {
 	// header unchanged.
 	Trace *TraceSettings `yaml:"trace"`
 	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
-	// other clients. A list stands for `from`.
+	// other clients. A plain list is short for `from`.
 	Trusted TrustedProxies `yaml:"trusted"`
 	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `yaml:"proxy_headers"`
@@ -118,8 +118,8 @@ type WorkerSettings struct {
 	// Go's crypto/tls. They then need more memory, and cannot move to a new worker in an upgrade.
 	RecordLayer bool `yaml:"record_layer" default:"true"`
 	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
-	// nodes, and selects each connection's thread by its receive queue. It does either only if the host's layout allows
-	// an equal share for each.
+	// nodes, and selects each connection's thread by its receive queue. It takes each of these steps only if the host's
+	// layout gives every process or thread an equal share.
 	Locality bool `yaml:"locality" default:"true"`
 }
 
@@ -270,8 +270,8 @@ type Limits struct {
 	// Maximum length of a request's URI. Longer ones get status 414.
 	URI Bytes `yaml:"uri" default:"16KiB" range:"256B..1MiB"`
 	// Minimum transfer rate of request and response bodies, in bytes per second. A client is disconnected if it reads
-	// more slowly for 30 s, or sends more slowly for its route's `timeout.idle`. With `off`, only a client that
-	// transfers nothing is disconnected.
+	// below this rate for 30 s, or sends below it for as long as its route's `timeout.idle`. With `off`, only a client
+	// that transfers nothing is disconnected.
 	BodyRate Bytes `yaml:"body_rate" default:"256B" words:"off=0B" range:"0B..1MiB"`
 	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
 	// before reading still receive the response. lbd stops earlier after 5 s of silence, or when connections or memory

@@ -114,8 +114,8 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	}
 }
 
-// object compares two objects. If equal says that they differ but the walk finds nothing to report, it reports the
-// whole object as changed, so that no change is ever hidden.
+// object compares two objects. If equal says that they differ but the walk finds no changed key, the whole object is
+// reported as changed, so that no change is ever hidden.
 func (d *differ) object(path string, old, new reflect.Value) {
 	if equal(old, new) {
 		return
@@ -311,7 +311,7 @@ func withoutShared(list, other []reflect.Value) []reflect.Value {
 	return slices.DeleteFunc(slices.Clone(list), func(v reflect.Value) bool { return shared[v.UnsafeAddr()] })
 }
 
-// inside runs step with v as the current pool or backend.
+// inside runs step with v recorded as the current pool or backend.
 func (d *differ) inside(v reflect.Value, step func()) {
 	pool, backend := d.pool, d.backend
 	switch o := v.Interface().(type) {

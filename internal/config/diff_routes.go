@@ -93,8 +93,8 @@ func pairRoutes(old, new []*Route) []int {
 	return partners
 }
 
-// longestRise marks a longest increasing subsequence of the numbers that are not negative. Those routes have kept their
-// order, so as few routes as possible count as moved.
+// longestRise marks a longest increasing subsequence of numbers, ignoring negative ones. The numbers are the routes'
+// old positions. Marked routes have kept their order, so only the others count as moved.
 func longestRise(numbers []int) []bool {
 	ends := []int{-1} // ends[k] is the index of the smallest number that ends a subsequence of length k
 	before := make([]int, len(numbers))

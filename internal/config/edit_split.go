@@ -17,7 +17,7 @@ func Objects(doc []byte) []byte {
 	return joinParts(files)
 }
 
-// Settings returns the sections of a document that Objects does not: the node's own settings.
+// Settings returns the node's own settings: all sections of a document that Objects leaves out.
 func Settings(doc []byte) []byte {
 	return sections(parts("", doc)[0].text, func(key string) bool { return !slices.Contains(objectSections, key) })
 }
@@ -34,7 +34,8 @@ func Protect(doc []byte) []byte {
 	return nil
 }
 
-// Join combines settings and objects into one document, which Parse reads as ParseWith would read the two.
+// Join combines settings and objects into one document. Parse gives the same result for it as ParseWith does for the
+// two.
 func Join(settings, objects []byte) []byte {
 	own := bytes.TrimRight(sections(parts("", settings)[0].text, settingsBeside(objects)), "\n")
 	return slices.Concat(own, []byte("\n"), Objects(objects)) // in block style, without --- or braces around the objects

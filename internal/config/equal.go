@@ -126,9 +126,9 @@ var nameFields = map[reflect.Type]string{
 type structKey struct {
 	name  string
 	index []int
-	// omitted is the index of a bool field that records whether the document omitted the key, or nil. It exists where
-	// omitting a key differs from writing its default. For example, the default timeout.idle does not apply to streams
-	// but an explicit one does, so RouteTimeout has DefaultIdle beside Idle.
+	// omitted is the index of a bool field that records whether the document omitted the key, or nil. Such a field
+	// exists where omitting a key differs from writing its default. For example, the default timeout.idle does not
+	// apply to streams but an explicit one does, so RouteTimeout has DefaultIdle beside Idle.
 	omitted []int
 }
 

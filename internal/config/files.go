@@ -24,8 +24,8 @@ const SystemCAs = "\x00system-cas"
 // It has room for 100 000 RSA certificates with their chains and keys.
 const maxFiles = 640 << 20
 
-// BuildTime returns how much to add to a timeout for building a configuration with this text and these files. It is 50
-// times the CPU time of that work, so that the same timeout suffices on a busy host.
+// BuildTime returns how much to add to a timeout for building a configuration with this text and these files. The
+// result is 50 times the CPU time that the build needs, so that the timeout also suffices on a busy host.
 func BuildTime(text []byte, files map[string][]byte) time.Duration {
 	const perTextByte, perFileByte = 30 * time.Microsecond, 10 * time.Microsecond
 	total := time.Duration(len(text)) * perTextByte
@@ -143,8 +143,9 @@ func (v *validator) poolFiles(p *Pool) (all []fileGroup) {
 }
 
 // SharedFiles yields the names of the files whose contents belong to a shared configuration, possibly with duplicates.
-// These are all files that ReadFiles reads, except SystemCAs and those named by the node's settings or by acme. If
-// contents has a directory's listing, the directory's name is followed by the names of its certificates and keys.
+// These are all files that ReadFiles reads, except SystemCAs and those named by the node's settings or by acme. For a
+// directory whose listing is in contents, it yields the directory's name and then the names of the certificates and
+// keys in it.
 func (c *Config) SharedFiles(contents map[string][]byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, g := range c.files {
@@ -328,7 +329,7 @@ type FileOptions struct {
 	Read func(name string) ([]byte, error)
 	// Known holds contents that passed the checks before, such as those in use. Unchanged files are not checked again.
 	Known map[string][]byte
-	// Refused maps the files whose new contents must be treated as invalid to the reason.
+	// Refused lists the files whose new contents must be treated as invalid. It maps each file name to the reason.
 	Refused map[string]string
 	// Filters check the files that filters name. Pass the same map as in Options.
 	Filters map[string]func(Node) error
@@ -517,7 +518,7 @@ func (r *fileReader) report(f fileName, code, format string, args ...any) {
 // title is the file's name in messages.
 func (f fileName) title() string { return FileTitle(f.name) }
 
-// plainCause is the text of a read error without the path, which the message has already.
+// plainCause returns the text of a read error without the path, because the surrounding message already names the file.
 func plainCause(err error) string {
 	var e *fs.PathError
 	if errors.As(err, &e) {

@@ -12,8 +12,8 @@ import (
 // fileKeys are the keys, outside filter settings, whose values name shared files.
 var fileKeys = []string{"file", "cert", "key", "ca", "client_ca", "client_crl"}
 
-// WrittenFiles returns the values in a text that could be names from Config.SharedFiles. A client uses it to check
-// which files a node may ask for, because it must not trust the node. The client knows neither the node's settings nor
+// WrittenFiles returns the values in a text that could be names from Config.SharedFiles. A client must not trust the
+// node, so it uses this set to check which files the node may ask for. The client knows neither the node's settings nor
 // its filters, so every filter setting counts as a possible name; comments and route paths do not. An included file
 // that is not valid YAML contributes nothing.
 func WrittenFiles(text []byte) map[string]bool {

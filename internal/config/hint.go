@@ -453,8 +453,7 @@ func hintForVariable(place, text string) string {
 	return variableHints.FindString(text)
 }
 
-// hintForValue returns the hint from valueHints for an invalid value. If there is none, it returns the argument
-// otherwise.
+// hintForValue returns the hint from valueHints for an invalid value, or its last argument if no hint matches.
 func hintForValue(place, text, otherwise string) string {
 	for _, s := range valueHints {
 		if s.At != place {

@@ -71,8 +71,9 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 	})
 }
 
-// parseBy returns the configuration that read decodes. For speed, routes are first parsed apart from the rest of their
-// document. If that fails, it parses the documents again as a whole, unless they are too large for that.
+// parseBy returns the configuration that the function read decodes. For speed, the first attempt parses the routes
+// separately from the rest of their document. If that attempt fails, parseBy parses each document again as a whole,
+// unless the documents are too large.
 func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
 	if o.Previous != nil && (o.Notes == nil || o.Previous.noted != nil) { // see notePools

@@ -109,8 +109,8 @@ func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
 // isShared reports whether a pool or certificate was checked for an earlier configuration.
 func (p *parse) isShared(object any) bool { return p.pieces[object] != nil && p.pieces[object].shared }
 
-// pieceFiles appends the files that a checked *Pool or *CertificateFiles names. It gets them from list, unless the
-// object is reused from an earlier configuration. It also keeps the object for the next parse.
+// pieceFiles appends the files that a checked *Pool or *CertificateFiles names. It calls list to get them, unless the
+// object is reused from an earlier configuration. It also saves the object for the next parse.
 func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGroup) []fileGroup {
 	p := v.pieces[object]
 	if p == nil {

@@ -119,15 +119,16 @@ func digestOf(text string) textDigest {
 	return textDigest{maphash.String(digestSeeds[0], text), maphash.String(digestSeeds[1], text)}
 }
 
-// isSelfContained reports whether a later configuration can reuse a route. It cannot if the route has a canary, whose
-// ID depends on its pool, or names files, whose errors need the current line.
+// isSelfContained reports whether a later configuration can reuse a route. A route with a canary cannot be reused,
+// because the canary's ID depends on its pool. Nor can a route that names files, because errors in those files need the
+// route's current line.
 func (r *Route) isSelfContained() bool {
 	return r.Promote == nil && r.Files == nil && !r.MatchesByFile() && !r.respondsWithFile() &&
 		!slices.ContainsFunc(r.Filters, func(f FilterSpec) bool { return len(f.files) > 0 })
 }
 
-// previousRoutes returns the routes in Options.Previous whose own values need not be validated again, by the digest of
-// their text.
+// previousRoutes returns the routes in Options.Previous whose own values need not be validated again. The map's key is
+// the digest of a route's text.
 func (v *validator) previousRoutes() map[textDigest]*Route {
 	previous := v.options.Previous
 	if previous == nil || previous.ProxyHeaders != v.config.ProxyHeaders {

@@ -107,8 +107,8 @@ const (
 // NotIssued is the subject of the self-signed certificate that is served until the CA has issued the first real one.
 const NotIssued = "lbd: not issued yet"
 
-// FormerFile returns the pseudo file name of an ACME certificate that no listener lists any more. It is still served
-// for the domains that it shares with its replacement, until the replacement is issued.
+// FormerFile returns the pseudo file name of an ACME certificate that no listener lists any more. Until its replacement
+// is issued, the old certificate is still served for the domains that the two have in common.
 func FormerFile(domains []string) string { return formerPrefix + strings.Join(domains, " ") }
 
 // ACMEAnswers is what a worker needs to answer the challenges of the CA.
@@ -169,8 +169,8 @@ func (c *Config) ACMECertificates() (all []CertificateFiles) {
 	return all
 }
 
-// OnDemandCertificates returns the certificates among the files of a configuration that no
-// listener lists, sorted by domain.
+// OnDemandCertificates returns the certificates that are among a configuration's files although no listener lists them,
+// sorted by domain.
 func (c *Config) OnDemandCertificates(files map[string][]byte) (all []CertificateFiles) {
 	if c.ACME.OnDemand == nil {
 		return nil

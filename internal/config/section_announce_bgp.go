@@ -32,8 +32,8 @@ type BGPPeer struct {
 	BFD bool `yaml:"bfd"`
 	// Time between two BFD packets. The router may ask for a longer one.
 	BFDInterval time.Duration `yaml:"bfd_interval" default:"300ms" range:"50ms..5s"`
-	// Number of intervals without a BFD packet after which the router removes the routes. The supervisor can pause for
-	// one interval less than this without losing them.
+	// Number of intervals without a BFD packet after which the router removes the routes. For example, with 5 the
+	// supervisor can pause for 4 intervals without losing its routes.
 	BFDMultiplier int `yaml:"bfd_multiplier" default:"5" range:"2..255"`
 	// BGP communities to attach to the routes, such as `65000:100` or `65000:1:2`.
 	Communities []string `yaml:"communities" range:"0..32"`
@@ -67,7 +67,7 @@ func addressOrNetwork(text string) netip.Prefix {
 	return plainPrefix(p)
 }
 
-// links returns the interfaces of the routers, or nil if one of them has an address instead.
+// links returns the interfaces of the routers, or nil if any router is configured by address instead of by interface.
 func (b *BGPSettings) links() (all []string) {
 	for _, p := range b.Peers {
 		if p.Interface == "" {

@@ -78,7 +78,7 @@ type KubernetesService struct {
 
 // DockerContainers selects Docker containers.
 type DockerContainers struct {
-	// Label of the containers, with or without a value. It alone is enough: `docker: edge.pool=shop`.
+	// Label of the containers, with or without a value. The label alone is enough: `docker: edge.pool=shop`.
 	Label string `yaml:"label" need:"true" short:"true"`
 	// Port of the containers. Default: the only TCP port that a container declares, or for UDP services
 	// the only UDP port.
@@ -153,8 +153,8 @@ const FoundFile = "\x00found"
 const MaxBackends = 10_000
 
 // ParseBackends reads a discovery source's list of backends, which has the same form as a pool's backends. It skips
-// unusable entries, and returns an error for each in skipped. If no entry is usable, as with an error page, the text is
-// not a list at all, and err is an Errors.
+// unusable entries, and returns an error for each in skipped. If no entry is usable, for example because the text is an
+// error page, the whole text is rejected and err is an Errors.
 func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, err error) {
 	p := newParse(Options{File: file})
 	doc, problem := (&document{file: file, flat: true}).read(text)

@@ -84,14 +84,14 @@ type Listener struct {
 	// Time without a request after which an HTTP connection is closed. An HTTP/3 connection closes up to 11s later, or
 	// after 1m without a packet. Default: 75s for HTTP/1, and 5m for HTTP/2 and HTTP/3.
 	KeepaliveTimeout time.Duration `yaml:"keepalive_timeout" range:"1s..24h"`
-	// Time within which a client must send all headers of a request. For the first HTTP/1 request, it starts when the
-	// connection opens, or when the TLS handshake ends. The handshake has its own limit of 10s. Default: 10s.
+	// Time within which a client must send all headers of a request. For the first HTTP/1 request, the time starts when
+	// the connection opens, or when the TLS handshake ends. The handshake has its own limit of 10s. Default: 10s.
 	HeadTimeout time.Duration `yaml:"head_timeout" range:"1s..1h"`
 	// Clients that receive interim responses such as 103 Early Hints. `h2` selects only HTTP/2 clients, because some
 	// HTTP/1 clients mistake a 103 for the final response.
 	EarlyHints EarlyHints `yaml:"early_hints" default:"h2" one:"h2|all|off"`
-	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because
-	// this looks the same as a client that has left. `serve` sends the response.
+	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because a
+	// client that has left looks exactly the same. `serve` sends the response.
 	HalfClose HalfClose `yaml:"half_close" default:"abort" one:"abort|serve"`
 	// TCP congestion control for new connections, such as `cubic`. `auto` selects BBR if the kernel permits it, and
 	// otherwise the host's default. HTTP/3 always uses NewReno.
@@ -158,7 +158,7 @@ type ServerTLS struct {
 	// connections that use revoked certificates.
 	ClientCRL string `yaml:"client_crl"`
 	// Reject handshakes whose server name (SNI) matches no certificate. A client without SNI is then accepted only if
-	// the listener has a certificate for its own IP address.
+	// one of the certificates names the listener's IP address.
 	StrictSNI bool `yaml:"strict_sni"`
 	// Oldest TLS version that clients can use.
 	MinVersion string `yaml:"min_version" default:"1.2" one:"1.2|1.3"`
@@ -242,7 +242,8 @@ type Service struct {
 	// With `client`, all flows from one client address go to the same backend. Default: each flow is assigned by its
 	// addresses and ports.
 	Affinity string `yaml:"affinity" one:"client"`
-	// How long after its last packet a client keeps its backend, even if the pool changes. It needs `affinity: client`.
+	// How long a client keeps its backend after its last packet, even if the pool changes. This key needs `affinity:
+	// client`.
 	AffinityTimeout time.Duration `yaml:"affinity_timeout" default:"5m" range:"1s..18h"`
 	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends. Default: 30s for
 	// UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
@@ -250,8 +251,8 @@ type Service struct {
 	// Pool that receives the packets.
 	Pool string `yaml:"pool" need:"true"`
 	// What to do with IP fragments. `drop` discards them. `hash` accepts them, and all flows from a client then go to
-	// one backend. With `hash`, no other service of the same protocol may share the address. The exception is UDP
-	// services that all have the same `pool` and the same `forward`, which must not be `nat`.
+	// one backend. With `hash`, no other service of the same protocol may share the address. As an exception, UDP
+	// services may share it if they have the same `pool` and the same `forward`, and do not use `nat`.
 	Fragments Fragments `yaml:"fragments" default:"drop" one:"drop|hash"`
 }
 

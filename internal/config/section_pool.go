@@ -45,8 +45,9 @@ type Pool struct {
 	Connections PoolLimits `yaml:"connections"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	SlowStart time.Duration `yaml:"slow_start" range:"0s..1h"`
-	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first;
-	// without backups, it uses all backends, healthy or not. This protects the healthy ones from overload.
+	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first. If
+	// there are no backups, it uses all backends, healthy or not. This protects the remaining healthy backends from
+	// overload.
 	Panic Share `yaml:"panic" words:"off=0%"`
 	// Active health check. Default: none, and every backend counts as healthy.
 	Check *Check `yaml:"check"`
@@ -129,8 +130,8 @@ type PoolLimits struct {
 	// process separately, and does not count tunnels, TCP connections or responses of unknown length, such as event
 	// streams.
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
-	// How long a request waits when a limit is reached, before it gets a 503. When an outage begins, requests also wait
-	// for a backend to return, until the outage has lasted this long.
+	// How long a request waits when a limit is reached, before it gets a 503. During an outage, requests also wait for
+	// a backend to return, but only until the outage has lasted this long.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
 	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
 	Requests int `yaml:"requests" range:"0..1000000"`
@@ -180,8 +181,8 @@ type Check struct {
 	Method string `yaml:"method" default:"GET" one:"GET|HEAD|OPTIONS|POST"`
 	// Text that the first 64 KiB of the response body must contain, for `http`.
 	Body string `yaml:"body" range:"1..4096"`
-	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"` it is also the
-	// server name, for all checks with TLS. Default: the backend's name or address.
+	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"`, every check with
+	// TLS also uses this value as the server name. Default: the backend's name or address.
 	Host string `yaml:"host"`
 	// Additional request headers, for `http` and `grpc`. Diffs and reports do not show their values.
 	Headers map[string]string `yaml:"headers" range:"0..32"`
@@ -207,8 +208,8 @@ type Check struct {
 	// Time between two checks while a backend is changing state, such as after its first failed check. Default: a
 	// quarter of `interval`, at least 100ms.
 	Fast time.Duration `yaml:"fast" range:"100ms..1h"`
-	// Time after which a check without a result fails. If the backend had accepted the connection, it counts as busy
-	// instead of down.
+	// Time after which a check without a result fails. A backend that accepted the connection before the timeout counts
+	// as busy instead of down.
 	Timeout time.Duration `yaml:"timeout" default:"1s" range:"10ms..1m"`
 	// Successful checks in a row after which a backend is healthy.
 	Rise int `yaml:"rise" default:"2" range:"1..100"`
@@ -279,9 +280,10 @@ type StatusRange struct{ From, To int }
 // OutlierPolicy decides when a backend is ejected because its requests fail.
 type OutlierPolicy struct {
 	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. With `max_ejected:
-	// 100%`, this many failures in a row always eject it, and failed connections count too.
+	// 100%`, a backend is always ejected after this many failures in a row, and failed connections count too.
 	Consecutive5xx int `yaml:"consecutive_5xx" default:"5" range:"1..10000"`
-	// Time after which an ejected backend gets trial requests. It returns when three in a row succeed.
+	// Time after which an ejected backend gets trial requests. The backend returns to the pool when three in a row
+	// succeed.
 	Eject time.Duration `yaml:"eject" default:"15s" range:"1s..24h"`
 	// Maximum share of backends that can be ejected at the same time. A pool with several backends can always eject
 	// one. With `100%`, backends are not compared with each other, so all of them can be ejected. Traffic then moves to
@@ -306,7 +308,7 @@ type Backend struct {
 
 	Found bool   `yaml:"-" json:"-"`          // discovered, not listed
 	Name  string `yaml:"-" json:",omitempty"` // the entry of Pool.Names that resolved to Address
-	// IPv6 is that name's IPv6 address, which is tried if Address refuses the connection.
+	// IPv6 is the IPv6 address to which Name resolved. It is tried if Address refuses the connection.
 	IPv6 netip.Addr `yaml:"-" json:",omitzero"`
 }
 

@@ -16,11 +16,12 @@ import (
 type Promote struct {
 	// Pool in the split that runs the new release. Default: the one with the lower weight.
 	Canary string `yaml:"canary"`
-	// Name of the release that the canary runs. Changing it restarts the steps. Without a name, a change to the
-	// canary's `backends` or `discover` restarts them.
+	// Name of the release that the canary runs. Changing it restarts the steps. If no name is set, the steps restart
+	// when the canary's `backends` or `discover` changes.
 	Release string `yaml:"release" range:"0..256"`
-	// Shares of the requests that the canary gets, step by step, on its way to 100%. It starts at its weight in the
-	// split, and skips steps that are not above that.
+	// Shares of the requests that the canary gets, step by step, on its way to 100%. The canary starts with the share
+	// that its weight in the split gives it, and takes only the steps above that share. For example, a canary that
+	// starts at 20% skips a step of 10%.
 	Steps []Share `yaml:"steps" default:"10%,25%,50%" range:"0..100"`
 	// Minimum duration of a step.
 	After time.Duration `yaml:"after" default:"10m" range:"1s..720h"`

@@ -51,9 +51,9 @@ type BanRule struct {
 	Within time.Duration `yaml:"within" default:"1m" range:"1s..1h"`
 	// Duration of the ban.
 	For time.Duration `yaml:"for" default:"10m" range:"1s..720h"`
-	// Largest share of the active clients that the rule may ban. If more would be banned, the site is probably at
-	// fault, so the rule lifts its recent bans and pauses for 10 minutes. It never pauses for fewer than 5 clients, or
-	// with 100%.
+	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
+	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. The rule never pauses
+	// because of fewer than 5 clients, or if the value is 100%.
 	MaxBanned Share `yaml:"max_banned" default:"25%"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
 	DryRun bool `yaml:"dry_run"`

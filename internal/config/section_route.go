@@ -44,8 +44,8 @@ type Route struct {
 	text textDigest // digest of the route's text; zero if later configurations cannot reuse the route
 }
 
-// OnlyPicks reports whether the route has no pool, and leaves the choice of backend to a filter: one of its own, or the
-// one that serves Files. Such a route uses DefaultPool.
+// OnlyPicks reports whether the route has no pool, and leaves the choice of backend to a filter. That is either one of
+// the route's filters, or the filter that serves Files. Such a route uses DefaultPool.
 func (r *Route) OnlyPicks() bool {
 	return r.Pool == "" && r.Split == nil && r.Redirect == nil && r.Respond == nil
 }
@@ -58,7 +58,8 @@ var DefaultPool = sync.OnceValue(func() *Pool {
 	return p
 })
 
-// PickingPools returns the names of the pools in which a filter picks the backends, so that they need not list any.
+// PickingPools returns the names of the pools in which a filter picks the backends. These pools need not list any
+// backends.
 func (c *Config) PickingPools() map[string]bool {
 	all := map[string]bool{}
 	pickers := slices.DeleteFunc(slices.Clone(c.Listeners), func(l *Listener) bool { return !slices.ContainsFunc(l.Filters, mayPick) })
@@ -196,8 +197,8 @@ func (c *FilterConditions) IsConditional() bool { return len(c.When)+len(c.Unles
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, a
-	// POST that is not retried and a request for an event stream can take 10m.
+	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, two
+	// kinds of requests can take 10m: POSTs that are not retried, and requests for event streams.
 	Request time.Duration `yaml:"request" default:"60s" range:"1ms..24h"`
 	// Time until the response headers arrive, in an attempt that can still be retried. `retry.on` must contain
 	// `timeout`. Default: same as `request`.

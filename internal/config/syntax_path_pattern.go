@@ -27,8 +27,8 @@ func patternProblem(pattern string) (problem, hint string) {
 	return "", ""
 }
 
-// unescaped returns a character in an expression that request paths contain only in escaped form, or "". It also looks
-// inside alternatives, because such an alternative can never match.
+// unescaped looks in an expression for a character that request paths contain only in escaped form. It returns that
+// character, or "". It also looks inside alternatives, because an alternative with such a character can never match.
 func unescaped(pattern string, parsed *syntax.Regexp) string {
 	for _, r := range pattern { // the parser turns (é|x) into a class
 		if r > unicode.MaxASCII {
@@ -122,7 +122,8 @@ const resolved = "double slashes and dot segments are resolved before matching"
 func firstOfPattern(int) int  { return 0 }
 func lastOfPattern(n int) int { return n - 1 }
 
-// hasSlash reports whether every match of an expression has a "/" at the end that the function end selects.
+// hasSlash reports whether every match of an expression begins or ends with "/". The function end selects which side is
+// tested.
 func hasSlash(re *syntax.Regexp, end func(n int) int) bool {
 	switch re.Op {
 	case syntax.OpLiteral:

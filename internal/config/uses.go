@@ -64,8 +64,8 @@ type fieldUse struct {
 	name string
 }
 
-// GoesBy declares that a filter depends on a request header, whose name is at this node. A document is rejected if it
-// removes that header from all requests.
+// GoesBy declares that a filter depends on a request header, whose name is at this node. A document that removes this
+// header from all requests is then rejected.
 func (n Node) GoesBy(field string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.fields = append(n.doc.uses.fields, fieldUse{n, field})
@@ -78,9 +78,9 @@ type sharedState struct {
 	name, terms string
 }
 
-// Shares declares that the filter shares state with all filters of its kind that declare the same name, which is at
-// this node. terms are the settings that they must agree on, as YAML text. A document is rejected if their terms
-// differ.
+// Shares declares that the filter shares state with all filters of its kind that declare the same name. The node is the
+// position of that name. terms holds, as YAML text, the settings on which these filters must agree. A document is
+// rejected if their terms differ.
 func (n Node) Shares(name, terms string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.shared = sharedState{n, name, terms}
@@ -156,10 +156,10 @@ func (c *Config) Reserved() (all ReservedFields) {
 	return all
 }
 
-// Marks returns the headers in sets that tell the backend who the client is. This is so if the filter applies only to
-// some addresses, or only to requests with some header, cookie or parameter. For example, a filter may set X-Staff only
-// for the office network. Other clients must not be able to send such a header themselves. A header that the conditions
-// read, or that carries the client's address, is not a mark.
+// Marks returns the headers in sets that tell the backend who the client is. A header does that if the filter sets it
+// only for some addresses, or only for requests with some header, cookie or parameter. For example, a filter may set
+// X-Staff only for the office network. Other clients must not be able to send such a header themselves. A header that
+// the conditions read, or that carries the client's address, is not a mark.
 func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []string {
 	if len(sets) == 0 || !c.IsConditional() {
 		return nil

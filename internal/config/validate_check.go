@@ -180,7 +180,8 @@ func (v *validator) checkSteps(c *Check) {
 	}
 }
 
-// checkTexts reports texts that look like patterns, escapes or placeholders. With them, all backends would be down.
+// checkTexts reports texts that look like patterns, escapes or placeholders. A check takes its texts literally, so such
+// a text would make all backends fail.
 func (v *validator) checkTexts(c *Check) {
 	sent, expected := []*string{&c.Send}, []*string{&c.Body, &c.Receive}
 	for i := range c.Steps {

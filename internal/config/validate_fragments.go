@@ -17,9 +17,9 @@ type taker struct {
 	service   *Service
 }
 
-// sharesFragments reports whether two takers can share an address, although later fragments have no port to tell them
-// apart. Two listeners can, because they send a client to the same node. Two UDP services can if they have the same
-// pool and forward mode, unless that is NAT, which changes the port.
+// sharesFragments reports whether two takers can share an address, although only a packet's first fragment has the port
+// that tells them apart. Two listeners can share it, because they send a client to the same node. So can two UDP
+// services with the same pool and forward mode, unless the mode is NAT, which changes the port.
 func (t taker) sharesFragments(other taker) bool {
 	a, b := t.service, other.service
 	if a == nil || b == nil {

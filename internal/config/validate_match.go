@@ -242,7 +242,7 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 	}
 }
 
-// arrives rejects a setting that depends on a header which no request can have by the time it is read.
+// arrives rejects a setting that depends on a header which no request can still have when the setting is evaluated.
 func (v *validator) arrives(at Node, code, name string) {
 	plain := strings.ReplaceAll(name, "_", "-")
 	switch {

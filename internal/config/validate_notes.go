@@ -80,8 +80,8 @@ func (v *validator) noteListeners() {
 	}
 }
 
-// noteRouted warns about a node that uses BGP without XDP. When the routers move a connection to another node, nothing
-// would forward its packets back.
+// noteRouted warns about a node that uses BGP without XDP. The routers may move a connection to another node, and only
+// XDP can forward its packets back to the node that holds the connection.
 func (v *validator) noteRouted() {
 	if c := v.config; c.Announce.BGP != nil && len(c.Fastpath.Interfaces) == 0 {
 		v.note(&c.Announce.BGP.AS, "write fastpath: { interfaces: [eth0] }, with the interface towards the routers",
@@ -163,9 +163,9 @@ func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
 	}
 }
 
-// noteNot warns about a not with several keys. It reads like "neither a nor b" but means "not both", and on a route
-// with a pool that mistake forwards more requests than intended. Writing it as a list entry shows that the keys are
-// meant together.
+// noteNot warns about a `not` condition with several keys. It reads like "neither a nor b" but means "not both". On a
+// route with a pool, that mistake forwards more requests than intended. An operator who does mean "not both" can show
+// this by writing the condition as a list entry.
 func (v *validator) noteNot(r *Route) {
 	not := &r.Match.Not
 	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
@@ -182,9 +182,8 @@ func (v *validator) noteNot(r *Route) {
 	}
 }
 
-// notePools adds the notes about pools. A pool with a note is not reused by the next configuration, so the next parser
-// reads it again and knows its positions. It follows that a reused pool had no notes, and its own settings need no
-// second check.
+// notePools adds the notes about pools. A pool with a note is never reused: the next parse reads it again, and so knows
+// the positions for the note. Conversely, a reused pool had no notes, so its own settings need no second check.
 func (v *validator) notePools() {
 	used, picking := v.usedPools(), v.config.PickingPools()
 	for _, p := range v.config.Pools {

@@ -6,9 +6,10 @@ import (
 	"slices"
 )
 
-// The parser discards the positions within a route once it has checked it, and skips a route whose text it already
-// knows. Otherwise 100 000 routes would need a gigabyte. So a note finds its position by decoding that one route again.
-// The result is the same for every YAML style, and with or without Options.Previous.
+// Keeping the positions of all values in 100 000 routes would take a gigabyte. So the parser discards the positions
+// within a route once it has checked the route, and skips a route whose text it already knows. A note finds its
+// position by decoding that one route again. The result is the same for every YAML style, and with or without
+// Options.Previous.
 
 // noted is what a Config keeps if it was parsed with Options.Notes.
 type noted struct {

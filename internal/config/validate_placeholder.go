@@ -128,7 +128,7 @@ func (v *validator) serverName(p *Pool) {
 }
 
 // routesNamedByHost rejects a filter that changes the Host on a route whose pool uses the requested host as its TLS
-// server name. The two would differ, because filters set the Host after the handshake.
+// server name. Filters set the Host after the handshake, so the new Host would not match the server name.
 func (v *validator) routesNamedByHost() {
 	if !slices.ContainsFunc(v.config.Pools, func(p *Pool) bool { return p.TLS.NamedByHost() }) {
 		return

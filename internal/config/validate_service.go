@@ -98,8 +98,8 @@ type proxyKey struct {
 	hint string
 }
 
-// proxyKeys returns the proxy-only keys that p sets. `balance: maglev` is allowed, because a service hashes in the same
-// way. So are protocol, tls and bind if the pool's check uses them.
+// proxyKeys returns the proxy-only keys that p sets. `balance: maglev` does not count, because a service hashes in the
+// same way. Nor do protocol, tls and bind if the pool's check uses them.
 func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	const listener, affinity = "remove it, or use a listener with protocol: tcp", "remove it, and write affinity: client in the service"
 	keys := []proxyKey{

@@ -12,8 +12,8 @@ type routeKey struct{ host, path string }
 const maxSameKey = 100
 
 // noteShadowed warns about routes that get no requests, because earlier routes match everything that they match. It
-// finds a route only if, for each of its listeners, paths and hosts, a single earlier route hides it. It misses cases
-// in which several routes do so together.
+// reports a route only if each combination of its listeners, paths and hosts is hidden by a single earlier route. It
+// misses a combination that several routes hide together.
 func (v *validator) noteShadowed() {
 	earlier := map[routeKey][]*Route{}
 	for _, r := range v.config.Routes {
@@ -82,8 +82,8 @@ func routeKeys(names, prefixes []string) func(yield func(routeKey) bool) {
 	}
 }
 
-// covers reports whether the route one takes every request on listener l that the route other matches. The caller has
-// already established this for host and path.
+// covers reports whether the first route matches every request on listener l that the second route matches. The caller
+// has already established this for host and path.
 func (v *validator) covers(one, other *Route, l *Listener) bool {
 	a, b := &one.Match, &other.Match
 	methods := len(a.Method) == 0 ||
@@ -105,8 +105,8 @@ func (n Network) isWithin(networks []Network) bool {
 	})
 }
 
-// mayLeadBack reports whether a redirect could lead to the URL that was requested. Its route does not match such a
-// request, so it hides no later route.
+// mayLeadBack reports whether a redirect could lead to the URL that was requested. A redirect route skips such
+// requests, which then reach the later routes, so it hides none of them.
 func (v *validator) mayLeadBack(r *Redirect, l *Listener) bool {
 	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted.From) > 0)
 }

@@ -261,8 +261,8 @@ func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	return false
 }
 
-// element returns the i-th element of a slice, for decoding into. It allocates a pointer element, so that it is not nil
-// even if decoding fails.
+// element returns the i-th element of a slice as a target for decoding. If the element is a pointer, it is allocated
+// first, so that it is not nil even if decoding fails.
 func element(v reflect.Value, i int) reflect.Value {
 	item := v.Index(i)
 	if item.Kind() == reflect.Pointer {

@@ -50,8 +50,7 @@ func (d *document) read(text []byte) (*document, *Error) {
 	return d, d.parse(source, nil)
 }
 
-// load checks the characters of a text, and returns it with
-// line ends.
+// load checks the characters of a text, and returns the text with its line ends converted to LF.
 func (d *document) load(text []byte) (string, *Error) {
 	if len(text) > maxDocument {
 		return "", &Error{Code: CodeTooLarge, File: d.file,
@@ -367,8 +366,8 @@ func (d *document) errorAt(line, column, width int, code, message, hint string) 
 	return e
 }
 
-// firstToken returns the token with which a node begins. A mapping's own token does not serve, because that is its
-// first colon.
+// firstToken returns the token with which a node begins. For a mapping, the node's own token is its first colon, which
+// is not where the mapping begins.
 func firstToken(n ast.Node) *token.Token {
 	switch n := n.(type) {
 	case *ast.MappingNode:

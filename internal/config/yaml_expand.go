@@ -42,7 +42,7 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 // newExpander parses a text with variables. It returns nil if the text is empty or not YAML.
 func newExpander(file string, text []byte, lookup func(string) (string, bool), open func(string, []byte) (*document, *Error)) *expander {
 	// Inside [] and {}, the parser would read a variable's braces and the punctuation in its default as YAML syntax. So
-	// they are replaced with marks, one character each, which keeps the columns intact.
+	// each of these characters is replaced with a one-character mark, which keeps the columns intact.
 	marked := bracedName.ReplaceAllStringFunc(string(text), mark.Replace)
 	doc, problem := open(file, []byte(marked))
 	if problem != nil || doc.root == nil {

@@ -90,8 +90,8 @@ func (in *includer) isNew(file string) bool {
 }
 
 // matchingFiles returns the files that match a pattern, sorted by name. Wildcards skip hidden files, such as editors'
-// lock files. Unlike filepath.Glob, it fails if the directory is missing or unreadable, because a reload would
-// otherwise remove all sites in that directory.
+// lock files. Unlike filepath.Glob, it fails if the directory is missing or unreadable. If it returned no files
+// instead, a reload would remove all sites in that directory.
 func matchingFiles(pattern string) (files []string, err error) {
 	dir, name := filepath.Dir(pattern), filepath.Base(pattern)
 	if !strings.ContainsAny(name, "*?[") {

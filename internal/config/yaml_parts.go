@@ -55,8 +55,8 @@ func (p part) appendTo(text []byte) []byte {
 // includedSections are the sections that an included file can have.
 var includedSections = []string{"listeners", "routes", "pools", "services"}
 
-// readFiles reads the main file, and adds the objects of the included files after it. Their routes come
-// first, because the main file usually has the route for all other requests.
+// readFiles reads the main file, and adds the objects of the included files after it. The included routes come before
+// the main file's, because the main file usually has the catch-all route.
 func (p *parse) readFiles(files []part, choose func(key string) section) {
 	c := p.config
 	main := p.read(c, files[0], choose)

@@ -17,8 +17,8 @@ var checkSecret = regexp.MustCompile(`^/pools/[^/]+/check/((mysql|postgres|redis
 const maskedSecret = "00"
 
 // MaskCheckSecrets returns a valid document without the credentials of its health checks: their passwords, the values
-// of their headers, and the texts that they send. Lines keep their numbers. A value is not masked if a setting that is
-// not secret shares it through an alias.
+// of their headers, and the texts that they send. Lines keep their numbers. A value stays unmasked if an alias also
+// uses it for a setting that is not secret.
 //
 // The error names a file whose values cannot be replaced safely. The result is valid even then, and contains that file
 // unchanged.

@@ -94,7 +94,7 @@ func (f *handler) upstream(s *l7.Session, r *l7.Request) error {
 	return nil
 }
 
-// retry permits another attempt only if the failed one has not reached the handler, and now never will.
+// retry permits another attempt only if the failed attempt has not reached the handler, and can no longer reach it.
 func (f *handler) retry(s *l7.Session, _ error) bool {
 	c := *f.calls.Of(s)
 	if c == nil || c.ticket == "" {
@@ -107,7 +107,8 @@ func (f *handler) retry(s *l7.Session, _ error) bool {
 	return unused
 }
 
-// response turns the 502 that results from a handler's panic, which closes the connection, into the panic's own error.
+// response replaces a 502 with the panic's own error if the handler has panicked. A panic closes the connection, which
+// the proxy reports as a 502.
 func (f *handler) response(s *l7.Session, res *l7.Response) error {
 	if !s.FromBackend() && res.Status != http.StatusBadGateway {
 		return nil // the proxy has ended the request, which may have caused the panic
@@ -127,7 +128,7 @@ func (f *handler) log(s *l7.Session, err error) {
 	*place = nil
 	tickets.Delete(c.ticket)
 	sockets.release(c.socket)
-	if err != nil { // net/http would notice the closed connection only after the handler has read the body
+	if err != nil { // without this, net/http notices the closed connection only after the handler has read the body
 		c.cancel()
 	}
 }
@@ -185,7 +186,8 @@ func removeUploads(r *http.Request) {
 }
 
 // duplexWriter adds Connection: close to a response that begins before the request body has been read. In full duplex,
-// net/http may close such a connection without notice, while the proxy would reuse it for another client's request.
+// net/http may close such a connection without notice. Without the header, the proxy would reuse it for another
+// client's request.
 type duplexWriter struct {
 	http.ResponseWriter
 	body  watchedBody

@@ -58,8 +58,8 @@ func Middleware(wrap func(http.Handler) http.Handler) l7.Filter {
 }
 
 // middleware implements the phases of a Middleware. The Request phase starts the middleware on a goroutine, and waits
-// until it returns or calls next. next only hands its arguments to the phases and then sleeps. The later phases read
-// the body and write the response on its behalf, and the last one lets next return.
+// until the middleware returns or calls next. The function next only hands its arguments to the phases and then sleeps.
+// The later phases read the body and write the response in its place, and the last phase lets next return.
 type middleware struct {
 	handler http.Handler
 	calls   l7.Local[*call]

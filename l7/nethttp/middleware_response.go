@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// response writes the response head to the writer that next received. The client then gets whatever head comes out of
-// the middleware's wrappers at the original writer.
+// response writes the response head to the writer that next received. The head passes through the middleware's
+// wrappers, and the client gets whatever arrives at the original writer.
 func (m *middleware) response(s *l7.Session, res *l7.Response) error {
 	c := *m.calls.Of(s)
 	if c == nil || c.next.w == nil || c.responded { // the request failed before it passed the middleware, or after the response began

@@ -166,7 +166,8 @@ func (m *middleware) requestBody(s *l7.Session, p []byte, end bool) ([]byte, err
 	return produced, nil
 }
 
-// transform gives a piece to the wrapper, and returns what that produces until it wants the next one, or ends.
+// transform feeds a piece to the middleware's body wrapper. It returns what the wrapper produces before it asks for the
+// next piece, or ends.
 func (u *upload) transform(s *l7.Session, p piece) (produced []byte, err error) {
 	for given := false; !u.ended; {
 		if u.waits {

@@ -25,7 +25,8 @@ func (o *outflow) keepLength(s *l7.Session, length int64, mismatch *misuse) {
 	o.length, o.mismatch = length, mismatch
 }
 
-// pass returns the bytes to send, given that the middleware has turned a chunk of n bytes into produced.
+// pass returns the bytes to send for one chunk. n is the chunk's size when it entered the middleware, and produced is
+// what came out.
 func (o *outflow) pass(n int, produced []byte, end bool) ([]byte, error) {
 	if o.length <= 0 {
 		return produced, nil

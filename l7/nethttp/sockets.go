@@ -14,8 +14,8 @@ import (
 )
 
 // requestsPerSocket limits the concurrent requests on one socket. It is far below the proxy's default connection limit
-// per backend, and fits a listening socket's backlog. So a request never queues behind long-running ones: another
-// socket is opened for it.
+// per backend, and fits a listening socket's backlog. So a request never queues behind long-running ones: if all
+// sockets are full, another is opened.
 const requestsPerSocket = 128
 
 // sockets are shared by all handlers in the process. They are opened on demand, so that validation opens none.
