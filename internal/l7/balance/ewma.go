@@ -29,12 +29,13 @@ const (
 	// maxChoices bounds how many candidates' counters one pick reads. Each read is costly, because other cores write
 	// those counters.
 	maxChoices = 8
-	// A pool that responds within fastPool compares only two candidates. A short queue costs little there, and there
-	// are many requests.
+	// If a pool's typical latency is within fastPool, a pick compares only two candidates. In such a pool a short queue
+	// costs little, and picks are frequent.
 	fastPool = latencyFloor + 2*time.Millisecond
 
-	// Debt is measured in percent of a request. Each of a candidate's own turns entitles it to 1.55 requests, and it
-	// may run 4 requests ahead of that. So after 80 turns or more, it has had at most 1.6 times its share.
+	// Debt is measured in percent of a request. A candidate earns 1.55 requests with each of its own turns, and may
+	// take up to 4 requests more than it has earned. For example, in 80 turns it gets at most 80*1.55 + 4 = 128
+	// requests, which is 1.6 times its share. Over more turns, the factor is lower.
 	earnedPerTurn = 155
 	maxDebt       = 400
 )
@@ -141,8 +142,8 @@ func (e *ewma) cost(i int, compared group, now time.Duration) float64 {
 	s := e.stats[i]
 	load, slowness := float64(s.Waiting()), 1.0
 	if penalty := s.penalty.Load(); penalty != 0 {
-		// The penalty dates from the last trial. Since then, the others may have slowed down from taking over this
-		// backend's requests.
+		// The penalty dates from the last trial, so it may be too high. Since then, the other backends have taken over
+		// this backend's requests, which may have slowed them down too.
 		slowness = max(1, min(float64(penalty)/100, float64(s.recentLatency.Load())/float64(e.monitor.typical.Load())))
 	}
 	if compared.weight > 0 {
@@ -152,8 +153,8 @@ func (e *ewma) cost(i int, compared group, now time.Duration) float64 {
 		expected := (compared.waiting - load) / (compared.weight - weight) * weight
 		load = max(float64(s.backlog()), load-2*expected-4)
 	} else if silence, late := s.Silence(now), e.monitor.Late(); silence > late && load > 1 {
-		// A backend that hangs produces no latency samples, so its silence counts instead. That takes more than one
-		// waiting request, because a single one may just be expensive.
+		// A backend that hangs produces no latency samples, so the length of its silence is used instead. This applies
+		// only if several requests are waiting, because a single request may just be expensive.
 		slowness = max(slowness, min(2*float64(silence)/float64(late), maxSlowness))
 	}
 	return (load+1)*slowness*slowness - 1

@@ -87,8 +87,8 @@ func (b *loadBound) pickWithRoom(s *set, o *PickOptions) int {
 	return s.firstAllowed(start, o)
 }
 
-// maxProbes limits how many table entries or ring points a pick checks for a key. If a quarter of them have room, 64 in
-// a row are full only once in 10^8 picks.
+// maxProbes limits how many table entries or ring points a pick checks for a key. If a quarter of the candidates have
+// room, the chance that all 64 probes find a full candidate is 0.75^64, or 1 in 10^8.
 const maxProbes = 64
 
 // mean returns the average weight.

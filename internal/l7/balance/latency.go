@@ -18,9 +18,9 @@ const (
 	usualSpan   = 256 // samples in a backend's long-term average
 	maxStep     = 1.8 // a sample counts as at most e^1.8 = 6 times the average
 
-	// A backend counts as slow at twice the others' latency, provided that the difference is also at least
-	// slowDeviations standard deviations of a single request. That is about 3 standard deviations of an average over
-	// backendSpan samples.
+	// A backend counts as slow if its latency is twice that of the other backends. The difference must also be at least
+	// slowDeviations times the standard deviation of a single request. An average over backendSpan samples varies less
+	// than a single request, so for that average the threshold is about 3 standard deviations.
 	slowDeviations = 1.2
 	maxSlowness    = 16
 	firstSlowTrial = 250 * time.Millisecond
@@ -103,8 +103,8 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	storeRoughly(&m.typical, durationOf(pool.mean.value))
 	storeRoughly(&m.late, max(durationOf(pool.mean.value+max(math.Ln2, 2*deviation)), minLate))
 
-	// A backend is avoided only if it is also slower than the others. Otherwise there is no better place for its
-	// requests, even if it has slowed down.
+	// A backend that has slowed down is avoided only if it is also slower than the others. If they are just as slow,
+	// moving requests to them gains nothing.
 	limit := max(math.Ln2, slowDeviations*deviation)
 	peers, majority, fastest := m.latencyOfOthers(s)
 	storeRoughly(&m.farSlower, durationOf(fastest+max(math.Log(3), 2*deviation)))
@@ -190,9 +190,9 @@ func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
 	return peers, math.Inf(1), fastest
 }
 
-// hasFarFasterPeer reports whether some backend responds in under a third of the time that s usually needs. Such a
-// backend may be sending the same page for every URL. Compared with it, every long poll and every broken URL would look
-// like a fault in s.
+// hasFarFasterPeer reports whether some peer responds in under a third of the time that s usually needs. Such a peer
+// may be sending the same page for every URL. If s were compared with that peer, every long poll and every broken URL
+// would look like a fault in s.
 func (m *Monitor) hasFarFasterPeer(s *Stats) bool {
 	limit := m.farSlower.Load()
 	return limit > 0 && s.usualLatency.Load() > limit

@@ -37,8 +37,8 @@ func (l *leastRequest) Pick(o PickOptions) int {
 }
 
 const (
-	// maxCompared bounds how many candidates leastBusy compares. The usual two would be too few, because a restarted
-	// backend would never catch up with the others' long-lived connections.
+	// maxCompared bounds how many candidates leastBusy compares. If it compared only the usual two, a restarted backend
+	// would never catch up with the other backends, which keep their long-lived connections.
 	maxCompared = 64
 	// newRequest is a handicap added to the load of every candidate except the one whose turn it is. At equal weights,
 	// such a candidate wins only if it has at least one request fewer.

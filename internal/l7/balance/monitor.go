@@ -18,14 +18,16 @@ type Monitor struct {
 	nextSample atomic.Int64
 	_          [64]byte
 
-	typical     atomic.Int64 // the pool's typical latency; 0 if unknown
-	late        atomic.Int64 // a latency that few responses exceed; 0 if unknown
-	farSlower   atomic.Int64 // see hasFarFasterPeer; 0 if unknown
-	pollsUntil  atomic.Int64 // the pool counts as having long polls until this time
-	episodes    atomic.Int32 // number of backends in an episode; see outlier.go
-	overflow    atomic.Int32 // how many of their turns suspended backends get, in thousandths
-	countsBound atomic.Bool  // bound requests count too, because the policy does not compare backends
-	reorder     atomic.Bool  // see Reorders
+	typical    atomic.Int64 // the pool's typical latency; 0 if unknown
+	late       atomic.Int64 // a latency that few responses exceed; 0 if unknown
+	farSlower  atomic.Int64 // see hasFarFasterPeer; 0 if unknown
+	pollsUntil atomic.Int64 // the pool counts as having long polls until this time
+	episodes   atomic.Int32 // number of backends in an episode; see outlier.go
+	// overflow is the probability, in thousandths, that a suspended backend is picked when its turn comes. See
+	// Overflows.
+	overflow    atomic.Int32
+	countsBound atomic.Bool // requests with Outcome.IsBound count too, because the policy does not compare backends
+	reorder     atomic.Bool // see Reorders
 	_           [64]byte
 
 	successes atomic.Int64 // successes of backends that are not suspended, counted only during episodes

@@ -24,15 +24,15 @@ const (
 	// needs less evidence than ejection, because a wrong suspension ends after firstTrial.
 	evidenceToSuspend = 4
 	evidenceToEject   = 16
-	// A short episode includes few attempts at the other backends. So its failures must also be less likely than this
-	// at the pool's usual failure rate.
+	// A short episode includes too few attempts at the other backends for a good comparison. So there is a second test:
+	// at the pool's usual failure rate, the probability of the episode's failures must be below this value.
 	unusual = 1e-4
 	// An outlier's success rate is below this fraction of the other backends' rate.
 	outlierSuccess = 0.9
 	// minCompared is how many attempts at the other backends are needed to end an episode.
 	minCompared = 4
-	// confirmAfter is the minimum time from suspension to ejection. If many requests fail at once, it lets the other
-	// backends' failures arrive too.
+	// confirmAfter is the minimum time from suspension to ejection. If many requests fail at once, this delay gives the
+	// other backends' failures time to be counted too.
 	confirmAfter = 250 * time.Millisecond
 	firstTrial   = 200 * time.Millisecond
 	trialsToPass = 3 // consecutive successful trials

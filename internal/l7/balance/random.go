@@ -45,7 +45,7 @@ func newAlias(weight []uint64) alias {
 	if a.even {
 		return a
 	}
-	// Each of the n entries has room for total, and index i fills weight[i]*n of that.
+	// Each of the n entries has a capacity of total. Index i needs a capacity of weight[i]*n, spread over the entries.
 	left := make([]uint64, n)
 	var small, large []int
 	for i, w := range weight {

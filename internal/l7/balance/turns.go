@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Turns holds the turns that one thread has reserved in advance from the balancers' shared counters, so that it need
-// not write to them for each pick. A thread that picks less than once a second reserves one turn at a time. A busier
-// one reserves a run of consecutive turns, and uses all of them unless a long burst ends. The shares are thus
-// preserved, but the order of picks holds only within each thread. The zero value is ready to use.
+// Turns holds the turns that one thread has reserved in advance, so that the thread need not write to a balancer's
+// shared counter for each pick. A thread that picks less than once a second reserves one turn at a time. A busier
+// thread reserves a run of consecutive turns. It discards unused turns only at the end of a long burst. So each
+// candidate still gets its share, but picks are in order only within each thread. The zero value is ready to use.
 type Turns [16]run
 
 type run struct {
