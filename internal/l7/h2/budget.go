@@ -9,8 +9,8 @@ const resetSpan = 10 * time.Second
 const refillSpan = 10 * time.Second
 
 // Budget limits how much unproductive work an HTTP/2 or HTTP/3 peer can cause, such as resets and frames without
-// content. Normal peers never reach the limits, because resets count only if they affect more than half of all streams,
-// and each frame with content earns an allowance for frames without.
+// content. Normal peers never reach the limits. Resets count only if they affect more than half of all streams, and
+// each frame with content allows the peer more frames without content.
 type Budget struct {
 	spanStart Now // the start of the period that opened and resets cover
 	opened    int

@@ -49,7 +49,7 @@ type Conn struct {
 	// Order of the output, see schedule.go.
 	senders         *Stream          // ring of streams that can send data
 	allowance       int64            // how many more DATA bytes may be sent; see Allow
-	overtaken       int32            // bytes that other streams have sent since the first in senders took that position
+	overtaken       int32            // bytes that other streams have sent since the current head of senders became the head
 	prioritized     bool             // a stream has had a priority
 	equalShares     bool             // set by IgnorePriorities
 	hasExpired      bool             // the last ExpirePriorities found a stream whose priority had expired

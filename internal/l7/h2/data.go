@@ -141,8 +141,9 @@ func (c *Conn) consume(s *Stream) {
 	}
 }
 
-// creditConn returns n bytes to the connection's window. It sends a WINDOW_UPDATE once the credit is as large as the
-// remaining window. That happens at half of the window, or at half of the part that paused streams are not holding.
+// creditConn returns n bytes to the connection's window. It sends a WINDOW_UPDATE once the unsent credit is as large as
+// the remaining window. So an update is sent when half of the window is used up, not counting the bytes that paused
+// streams hold.
 func (c *Conn) creditConn(n int64) {
 	c.recvCredit += n
 	if c.recvCredit > 0 && c.recvCredit >= c.recvWindow && c.err == nil {

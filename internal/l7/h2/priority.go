@@ -86,8 +86,8 @@ func (p Priority) Updated(signal Priority) Priority {
 }
 
 // BesideExpired adjusts p for a connection on which an old download has lost its priority. That download now has the
-// default urgency, and must not overtake the responses that the client wanted before it. So anything less urgent is
-// raised to the default.
+// default urgency, so it would overtake less urgent responses that the client had ranked above it. To prevent that, a
+// priority that is less urgent than the default is raised to the default.
 func (p Priority) BesideExpired() Priority {
 	if p.Urgency() > defaultUrgency {
 		return Priority{}

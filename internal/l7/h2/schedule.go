@@ -2,17 +2,18 @@ package h2
 
 import "cmp"
 
-// The streams that can send form one ring, starting at Conn.senders, which has waited longest. A stream moves to the
-// end after each of its frames. Without priorities, that is round robin. With priorities, each frame costs a pass
-// through the ring. That is accepted because an idle connection then needs no list per urgency.
+// The streams that can send form one ring. Conn.senders points to the stream that has waited longest. A stream moves to
+// the end after each of its frames, so without priorities the order is round robin. With priorities, each frame costs a
+// pass through the ring. One list per urgency would avoid that pass, but would take memory on every idle connection.
 
 // maxOvertaken is how many bytes other streams may send before the longest-waiting stream gets to send a frame,
-// whatever its priority. Streams that would otherwise starve thus share 1/17 of the connection.
+// whatever its priority. So low-priority streams never starve: together they get at least one frame in 17.
 const maxOvertaken = 16 * frameSize
 
-// ShortOutput is the most that an event stream or a small response normally has queued. Such output would otherwise
-// wait a whole maxOvertaken for each starving download ahead of it. So during the second half of each maxOvertaken, it
-// is sent regardless of priority.
+// ShortOutput is the most that an event stream or a small response normally has queued, in bytes. A stream with so
+// little output is sent regardless of priority as soon as Conn.overtaken reaches half of maxOvertaken. Without this
+// rule, the stream would have to reach the head of the ring first. Each low-priority download ahead of it would delay
+// it by the time that it takes to send maxOvertaken bytes.
 const ShortOutput = 1 << 10
 
 // pump moves DATA frames into the output.

@@ -16,8 +16,8 @@ const (
 	// A DATA frame smaller than smallFrame earns the peer no allowance for empty frames, unless it empties the stream's
 	// queue. Otherwise a peer could earn unlimited allowance by granting a window of one byte at a time.
 	smallFrame = 256
-	// A piece smaller than smallPiece is worth an extra copy into the queue, so that it can share a frame with later
-	// pieces.
+	// A write of fewer than smallPiece bytes is worth an extra copy into the queue, where it can share a frame with
+	// later writes.
 	smallPiece = 1 << 10
 )
 

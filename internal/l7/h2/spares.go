@@ -1,8 +1,8 @@
 package h2
 
-// Spares keeps streams and buffers for one thread's connections. It is faster than a sync.Pool, which keeps them per
-// processor, so that a thread that has moved to another processor must search all the others. A nil *Spares uses only
-// the package's pools.
+// Spares keeps unused streams and buffers for one thread's connections. It is faster than a sync.Pool, which has one
+// list per processor: a thread that has moved to another processor must search all the other lists. A nil *Spares uses
+// only the package's pools.
 type Spares struct {
 	streams []*Stream
 	buffers []*buffer

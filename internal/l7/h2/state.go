@@ -19,7 +19,8 @@ type State struct {
 	Frame       []byte    `json:"frame,omitempty"`        // beginning of an incomplete frame
 	Data        DataState `json:"data,omitzero"`
 	RecvWindow  int64     `json:"recv_window,omitempty"`
-	// consumed bytes that no WINDOW_UPDATE has returned yet; negative while the window shrinks
+	// RecvCredit counts the consumed bytes that no WINDOW_UPDATE has returned yet. It is negative while the window
+	// shrinks.
 	RecvCredit int64       `json:"recv_credit,omitempty"`
 	Budget     BudgetState `json:"budget,omitzero"`
 

@@ -36,8 +36,8 @@ func hasEntry(d *hpack.Decoder, i int, scratch []byte) bool {
 	return err == nil
 }
 
-// probeLimit finds the table's size limit by inserting entries, using the fact that one that is too large empties the
-// table (section 4.4). A limit that is too small for any entry is reported as 0.
+// probeLimit finds the table's size limit by inserting entries of different sizes. An entry that exceeds the limit
+// empties the table (section 4.4). A limit that is too small for any entry is reported as 0.
 func probeLimit(d *hpack.Decoder, scratch []byte) uint32 {
 	tooLarge := func(content int) bool {
 		b := appendInt(append(scratch, 0x40, 0), 0, 7, uint64(content)) // an empty name

@@ -169,8 +169,8 @@ func (c *Conn) Reset(s *Stream, code ErrCode) {
 	c.remove(s)
 }
 
-// spareResetStreams is how many IDs of reset streams are remembered in addition to Config.Streams. That many are needed
-// anyway, because all open streams may be reset at once.
+// A connection remembers the IDs of the last Config.Streams + spareResetStreams streams that it has reset. It needs at
+// least Config.Streams of them, because all open streams may be reset at once.
 const spareResetStreams = 156
 
 // sendReset queues RST_STREAM and stores the ID, because the peer may have sent more frames
