@@ -11,7 +11,7 @@ import (
 
 // Rank orders waiting clients, so that visitors who are already being served go first. A visit needs many requests.
 // Rejecting half of all requests would therefore spoil every visit, whereas rejecting half of the visitors spoils only
-// theirs (Zhou et al., "Overload Control for Scaling WeChat Microservices", SoCC 2018).
+// half of the visits (Zhou et al., "Overload Control for Scaling WeChat Microservices", SoCC 2018).
 type Rank uint8
 
 // The ranks, in the order in which they get their turn.
@@ -22,7 +22,7 @@ const (
 	Ranks // the number of ranks
 )
 
-// newShare guarantees new clients at least one out of this many turns.
+// New clients get at least one in every newShare turns.
 const newShare = 20
 
 func isTurnOfNew(sinceNew int) bool { return sinceNew >= newShare-1 }

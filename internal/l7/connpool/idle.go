@@ -23,7 +23,8 @@ type IdleCount struct {
 	_       [24]byte
 }
 
-// IdleStack holds one thread's idle connections. The newest is used next, so that surplus ones reach their timeout.
+// IdleStack holds one thread's idle connections. The newest is used next, so that surplus connections stay idle and
+// time out.
 type IdleStack[C comparable] struct {
 	mu    sync.Mutex // guards conns, the connections in it, and kept
 	conns []C

@@ -18,8 +18,9 @@ import (
 // target, the limit falls. If the throughput then falls too but the latency does not, the requests are slow for another
 // reason, and the target doubles until the limit no longer delays them.
 //
-// Processes and nodes exchange no messages. They all see the same queue, and their targets come from one short list. A process
-// with a lower target than the others loses throughput to them, and so moves up to theirs.
+// Processes and nodes exchange no messages. They all see the same queue, and choose their targets from the same short
+// list. A process with a lower target than the others loses throughput to them, so it raises its target until all
+// targets match.
 //
 // The zero value is ready to use. All methods may be called concurrently, and take loop times.
 type Limit struct {
@@ -100,8 +101,8 @@ func (l *Limit) SeesQueue(now time.Duration) bool {
 	return l.queued.Load() != 0 && int64(now) < l.queuedUntil.Load()
 }
 
-// NoteRequest keeps SeesQueue true for as long as requests join the queue. Responses cannot do that, because in a collapse
-// all clients leave before they get one.
+// NoteRequest keeps SeesQueue true for as long as requests join the queue. Relying on responses would not work, because
+// when a pool collapses, all clients leave before they get a response.
 func (l *Limit) NoteRequest(c Class, now time.Duration) {
 	if l.queued.Load()>>c&1 != 0 {
 		l.queuedUntil.Store(int64(now + silentAfter))
@@ -117,9 +118,9 @@ func (l *Limit) NeedsResponse(c Class, latency, now time.Duration) bool {
 	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
 }
 
-// Observe records a response. maxWait is how long a request may wait for a permit. The limit stays off if its target
-// would exceed half of maxWait, because the proxy's queue would then hold less than the backends' queues do. If maxWait
-// is 0, the limit is always off and only SeesQueue works.
+// Observe records a response. maxWait is how long a request may wait for a permit. The limit stays off if the target
+// latency would exceed half of maxWait. With such a target, the proxy's queue would hold fewer requests than the
+// backends' queues. If maxWait is 0, the limit is always off and only SeesQueue works.
 func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -150,7 +151,7 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 	if t == nil {
 		return
 	}
-	// The backends need a short queue, or their workers would often be idle.
+	// The target must allow a short queue at the backends. With no queue, their workers would often be idle.
 	lowest, latency := targetFor(2*t.usual), t.step.second
 	target := lowest
 	if now < l.refutedUntil {
@@ -223,8 +224,8 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 		l.limited.Store(0)
 	}
 	l.doubted = 0
-	// Once a minute, try a lower target, because the reason for the higher one may have gone. All processes do so at
-	// the same time, or the first would just lose its share to the others.
+	// Once a minute, try a lower target, because the reason for the higher one may have gone. All processes try at the
+	// same time. A process that tried alone would just lose its share to the others.
 	if minute != l.lastMinute {
 		l.lastMinute, l.target = minute, max(l.lowest, l.target/2)
 	}
@@ -242,8 +243,8 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 }
 
 // costsThroughput reports whether the limit has held the throughput down without lowering the latency. It adds up each
-// round's shortfall (a CUSUM test). For example, it triggers after two rounds at a quarter of the capacity, or eight at
-// 60 %.
+// round's shortfall (a CUSUM test). For example, it returns true after two rounds at 25 % of the capacity, or after
+// eight rounds at 60 %.
 func (l *Limit) costsThroughput(rate float64, latency time.Duration) bool {
 	isFalling, wasFull := latency < l.lastLatency*3/4, l.lastFull >= l.round.began
 	l.lastLatency = latency
@@ -267,8 +268,8 @@ func (l *Limit) advance(now time.Duration) {
 }
 
 // hasRoom reports whether a client of this rank may have a permit. Clients that are already being served get a larger
-// window, so they seldom wait. When they need more of the pool, the latency rises and all processes admit fewer new
-// clients.
+// window, so they seldom wait. When those clients send more requests, the latency rises and all processes admit fewer
+// new clients.
 func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
 	l.advance(now)
 	window := l.window

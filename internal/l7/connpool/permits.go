@@ -15,8 +15,9 @@ import (
 //
 // Permits mirrors one of this process's counters, such as its requests at a backend, into the memory that the workers
 // share. One process may use all the permits. Processes cannot wake each other, so a process with waiting clients polls
-// for a free permit. While it has less than an equal share, it also marks itself as starved, and the others then leave
-// it the permits that they free. quota.Table.Collect releases the permits of a killed process.
+// for a free permit. If that process holds less than an equal share, it also marks itself as starved. When the other
+// processes free a permit, they then leave it for the starved process. quota.Table.Collect releases the permits of a
+// killed process.
 //
 // All methods may be called concurrently. A nil Permits has no limit. Start at Permits.Reserve.
 
@@ -184,8 +185,8 @@ func (c *Permits) poll() bool {
 		return false
 	}
 	full, share := c.table.Uses(c.key) >= w.Limit, max(1, w.Limit/(c.waiting.others(c.table)+1))
-	// Keep the starved flag for one poll after room appears, or another process would take the permit before the waiter
-	// does.
+	// Keep the starved flag for one more poll after room appears. If the flag were cleared at once, another process
+	// would take the permit before the waiter does.
 	c.starved.set(c.table, len(c.held) < share && (full || c.starved.isSet && c.wasFull))
 	c.wasFull = full
 	if !full {

@@ -12,13 +12,13 @@ import (
 // This file orders the requests and TCP connections that wait because their backend has
 // reached its limit of connections or requests, and wakes them on their event loops.
 
-// Queue holds the waiters for one pool, or those that need one particular address. They are ordered by Rank, and within
-// a rank by fair queueing (see fairshare.Queue) across all threads and all pools that use the address, apart from
-// OtherThreadDelay. So while each client has one request, the order is first come, first served. No operation's time
-// depends on the number of entries.
+// Queue holds the waiters for one pool, or the waiters that need one particular address. They are ordered by Rank, and
+// within a rank by fair queueing (see fairshare.Queue). The order spans all threads and all pools that use the address,
+// except for the head start that OtherThreadDelay gives. So while each client has one request, the order is first come,
+// first served. No operation's time depends on the number of entries.
 //
-// Once it is clear that not all waiters can be served, the newest go first. Otherwise every request would wait until
-// its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
+// Once it is clear that not all waiters can be served, the newest go first. If the oldest still went first, every
+// request would wait until its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
 //
 // When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. No wake-up is
 // lost, because a waiter adds its entry before its last check for room, and a releaser makes room before it counts the
@@ -170,7 +170,7 @@ func (l *subqueue) take(now time.Duration) *QueueEntry {
 	return l.waiting.Pop(now).Value
 }
 
-// turn returns the times since which the first entry's network and connection have been waiting for their turn.
+// turn returns two times for the first entry: when its network began to wait for a turn, and when its connection did.
 func (l *subqueue) turn() (network, connection time.Duration) {
 	if p := l.restored.first; p != nil {
 		return p.Since, p.Since
