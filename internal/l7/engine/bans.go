@@ -114,9 +114,9 @@ func (t *Thread) EndBanned() {
 	}
 }
 
-// endIfBanned ends the exchange if its client is banned. It skips a request that is waiting in a queue or a filter, and
-// EndBanned also misses one that is moving between workers. To catch those, sendRequest and sweepAttempts call it again
-// later.
+// endIfBanned ends the exchange if its client is banned. It skips a request that is waiting in a queue or a filter.
+// EndBanned also misses a request that is moving between workers. To catch both kinds, sendRequest and sweepAttempts
+// call endIfBanned again later.
 func (x *Exchange) endIfBanned() (ended bool) {
 	if x.Upstream == nil || x.Finished || x.suspension.active || !x.Thread.Engine.Bans.Contains(x.client) {
 		return false

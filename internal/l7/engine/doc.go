@@ -9,7 +9,7 @@
 // An Engine has a fixed number of threads. Each thread runs one event loop that reads, parses, routes and writes, and
 // never blocks. Begin at exchange.go. The first word of a file name is its subject.
 //
-// The engine imports none of the feature packages built on it. They call it directly, and it calls them back only
-// through the interfaces Downstream (implemented by package server), Stage and Responder (stage.go), and InternalClient
-// (exchange_internal.go).
+// The engine imports none of the feature packages built on it. Those packages call the engine directly. The engine
+// calls back only through the interfaces Downstream (implemented by package server), Stage and Responder (stage.go),
+// and InternalClient (exchange_internal.go).
 package engine

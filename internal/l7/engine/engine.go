@@ -69,7 +69,8 @@ type Engine struct {
 	state        state.State
 	endpoints    map[endpointKey]*Endpoint
 	peerBackends []*Backend
-	// lingering holds the names of pools in which a removed backend still had requests, so its entry in Loads was kept.
+	// lingering holds the names of pools that keep an entry in Loads for a removed backend, because that backend still
+	// had requests.
 	lingering map[string]bool
 	// listedEndpoints is the number of leading entries in EndpointList that belong to pools. The rest are unlisted.
 	listedEndpoints int
@@ -305,7 +306,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 	for i, t := range en.Threads {
 		running.Go(func() {
 			errs[i] = t.Loop.Run(ctx)
-			cancel() // the connections of this loop would hang, so the process must end
+			cancel() // if the process kept running, this loop's connections would hang
 		})
 	}
 

@@ -162,8 +162,8 @@ type Exchange struct {
 
 	// Authority is the parsed request host. The downstream may set it before Begin.
 	Authority h1.Authority
-	// Bind is the listener's bind address as of the last configuration in which it matched the connection's address. It
-	// is nil for a request without a client connection.
+	// Bind is the listener's bind address. It comes from the last configuration in which the bind address matched the
+	// connection's address. It is nil for a request without a client connection.
 	Bind *netip.AddrPort
 	// Parsed holds the raw head if the HTTP/1 parser has validated it and the request's strings point into it.
 	Parsed          []byte
@@ -202,8 +202,8 @@ type Exchange struct {
 	timesPhases bool // this request is in the sample whose phases are timed
 	needsBody   bool // the current Request phase has returned private.ErrNeedBody
 	turnaround  int  // only filters before this index run their response phases
-	// step is the position, within the current phase's list, of the stage that is running or has taken over the
-	// exchange.
+	// step is the position of the stage that is running or has taken over the exchange. It indexes the current phase's
+	// list.
 	step               int
 	currentFilter      int    // index of the filter whose Request or Response phase runs
 	skipRequestBody    uint64 // bit i is set if filter i does not want the request body

@@ -98,9 +98,9 @@ func (x *Exchange) fallBackTo(p *Pool) {
 	x.Thread.Engine.attempts.Request(x.Thread.Index, &p.budget, p.Index, x.Thread.Loop.Now())
 }
 
-// keepsAffinity reports whether the attempt should still go to the backend preferred by a session or an affinity. That
-// holds until this request has failed there. A failure on a reused connection does not count yet: the request is first
-// repeated on a new connection to the same backend.
+// keepsAffinity reports whether the attempt should still go to the backend that a session or an affinity prefers. It
+// returns true until this request has failed at that backend. A failure on a reused connection does not count yet: the
+// request is first repeated on a new connection to the same backend.
 func (x *Exchange) keepsAffinity() bool {
 	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
 }

@@ -135,8 +135,9 @@ func (x *Exchange) pauseBothSides() {
 	}
 }
 
-// The functions below run one phase off the loop and continue with the next filter. They are separate functions
-// because, written inside the loops over the filters, their closures would allocate even if no filter blocks.
+// The functions below run one phase off the loop and continue with the next filter. They are separate functions to
+// avoid allocations. If their closures were written inside the loops over the filters, they would allocate even if no
+// filter blocks.
 
 func (x *Exchange) offloadRequest(i, k int) {
 	f := &x.chain.Filters[i]

@@ -39,10 +39,11 @@ var errAbandoned = &l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort}
 // Without this rule, clients that give up before connect_timeout would hide the fact that a backend is unreachable.
 const overdueConnect = 500 * time.Millisecond
 
-// endAttempt is called at the end of every attempt. It aborts the upstream if that is still attached, releases the
-// permit or the queue entry, and reports the outcome. e is the failure, errAbandoned, or nil. If no response has
-// arrived and e is nil or an error of the proxy's own, nothing is reported, because that says nothing about the
-// backend.
+// endAttempt is called at the end of every attempt. It aborts the upstream if one is still attached, releases the
+// permit or the queue entry, and reports the outcome. e is the failure, errAbandoned, or nil.
+//
+// No outcome is reported if no response has arrived and e is either nil or the proxy's own error. Such an attempt says
+// nothing about the backend.
 func (x *Exchange) endAttempt(e *l7.Error) {
 	if x.QueueEntry.Queue != nil {
 		x.queueTime += x.QueueEntry.Leave("gone")
@@ -64,7 +65,8 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	switch {
 	case e != nil && e.Source == l7.FromUpstream:
 		switch {
-		// Only count it, or any client could eject the backend by asking for an unknown host.
+		// Count the error, but do not report it to the monitor. If it were reported, any client could eject the backend
+		// by asking for an unknown host.
 		case e.Reason == lb.UpstreamTLS && b.Endpoint.Key.namedByHost:
 			b.Load.Failures.Add(e.Reason)
 		case e.Failure == l7.FailedConnect:
@@ -234,8 +236,9 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 	}
 }
 
-// noteAnswer ends the wait for the backend, usually at the first body byte. The head alone seldom counts, because many
-// servers send it before they do the work. If it did, a backend that hangs after the head would look like the fastest.
+// noteAnswer ends the wait for the backend, usually at the first body byte. The head alone seldom ends the wait,
+// because many servers send the head before they do the work. If the head were enough, a backend that hangs after
+// sending it would look like the fastest.
 func (x *Exchange) noteAnswer() {
 	a := &x.load
 	if !a.hasHead || a.answeredAt > 0 {

@@ -6,10 +6,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// If a client cancels a request before the response, a backend or a filter has already done work for it, yet it no
-// longer counts against the connection's stream limit (CVE-2023-44487). Browsers also cancel requests, for example for
-// map tiles and images that scroll off the screen. So when a connection cancels many, the proxy only delays its new
-// requests and keeps serving those in progress. h2.Budget.Cancel closes the connection only in a flood.
+// When a client cancels a request before the response, a backend or a filter has already done work for that request.
+// Yet the request no longer counts against the connection's stream limit (CVE-2023-44487). Browsers also cancel
+// requests, for example for map tiles and images that scroll off the screen. So when a connection cancels many
+// requests, the proxy only delays the new ones and keeps serving those in progress. h2.Budget.Cancel closes the
+// connection only in a flood.
 const (
 	CancelCost  = 10 * time.Millisecond // debt per cancelled request; 100 per second cause no delay
 	CancelBurst = 100 * CancelCost

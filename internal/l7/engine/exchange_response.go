@@ -97,17 +97,17 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	x.UpstreamTrailers(trailers)
 }
 
-// maySendInPieces reports whether the exchange may stay open until the client has read a generated body. It may not if
-// an HTTP/1 request is incomplete or malformed: the connection starts discarding input only when the exchange ends, and
-// many clients do not read until they have finished their upload. Such a connection closes after the response, so it
-// buffers at most one copy of the body.
+// maySendInPieces reports whether the exchange may stay open until the client has read a generated body. It returns
+// false if an HTTP/1 request is incomplete or malformed, because waiting could deadlock. The connection starts
+// discarding input only when the exchange ends, and many clients do not read until they have finished their upload.
+// Such a connection closes after the response, so it buffers at most one copy of the body.
 func (x *Exchange) maySendInPieces() bool {
 	return x.kind == KindClient && !x.chain.blockingOut && (x.RequestComplete || x.Session.Request.Version >= l7.HTTP20)
 }
 
-// sendInPieces sends a long generated body only as fast as the client reads it, and ClientWritable calls it again for
-// the rest. Otherwise a client that does not read would make the proxy buffer a copy of the body for each of its
-// streams.
+// sendInPieces sends a long generated body only as fast as the client reads. ClientWritable calls sendInPieces again
+// for the rest. If the body were sent at once, a client that does not read would make the proxy buffer one copy for
+// each stream.
 func (x *Exchange) sendInPieces(body []byte) {
 	const piece = HighWater / 2
 	x.unsentBody = nil

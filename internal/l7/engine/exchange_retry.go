@@ -51,9 +51,9 @@ type attemptHistory struct {
 	pickedAgain  bool  // a filter has selected a backend that was drained or removed
 	fellBackFrom *Pool // the first pool, if the request has gone to its fallback
 
-	// closedIdle is the backend that closed an idle connection just as this request used it. A request with a hash key
-	// or a session is retried at the same backend. retriedSameBackend is then set, so that this retry is not counted
-	// and the request can still be retried at another backend.
+	// closedIdle is the backend that closed an idle connection just as this request used the connection. A request with
+	// a hash key or a session is retried at the same backend, which sets retriedSameBackend. That retry is not counted,
+	// so the request can still be retried at another backend.
 	closedIdle         *Backend
 	retriedSameBackend bool
 
@@ -180,8 +180,8 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	case l7.FailedRefused, l7.FailedGoaway:
 		return on.refused
 	case l7.FailedNoResponse:
-		// If an idle connection closes just as a request is sent on it, the backend was probably closing it anyway. If
-		// a new connection is reset, only another backend can help.
+		// If an idle connection closes just as a request is sent, the backend was probably closing the connection
+		// anyway. But if a new connection is reset, a retry helps only at another backend.
 		return on.reset && (!e.Sent || x.isIdempotent() && (x.connectionReused || !x.interimSent && x.hasUntriedBackend()))
 	case l7.FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
@@ -226,7 +226,7 @@ func (x *Exchange) expectsFailure() bool {
 }
 
 // onlyReads reports whether the proxy may repeat the request on its own initiative. Being idempotent is not enough: a
-// PUT that the proxy has abandoned can still complete, and overwrite the client's next PUT. Writes are therefore
+// PUT that the proxy has abandoned can still complete, and overwrite the client's next PUT. So a request that writes is
 // repeated only after the failures listed in the route's retry settings.
 func (x *Exchange) onlyReads() bool {
 	method := x.Session.Request.Method
@@ -248,8 +248,8 @@ func newlyDown(before, now *state.State) map[lb.BackendID]bool {
 }
 
 // retryUnanswered retries the read-only requests that are waiting for a backend that is down and has stopped
-// responding. A backend that fails its health check on purpose before shutting down keeps its requests as long as it
-// still responds to some.
+// responding. Some backends fail their health check on purpose before they shut down. As long as such a backend still
+// sends responses, its requests are not retried.
 func (t *Thread) retryUnanswered(down map[lb.BackendID]bool) {
 	for _, x := range slices.Clone(t.Active) {
 		b := x.Backend

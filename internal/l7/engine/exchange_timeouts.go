@@ -184,16 +184,16 @@ func (x *Exchange) deadlineExceeded() {
 	x.Fail(e)
 }
 
-// shortDeadline is a threshold for client-supplied deadlines: a request that expires after a shorter one counts as
-// cancelled. Otherwise a client could keep backends busy at little cost by sending many such requests.
+// If a request expires at a client-supplied deadline that is shorter than shortDeadline, it counts as cancelled.
+// Without this rule, a client could keep backends busy at little cost by sending many such requests.
 const shortDeadline = time.Second
 
 // partitionGrace is long enough for a 30 s network partition, plus the 30 s that TCP may then wait before it
 // retransmits.
 const partitionGrace = time.Minute
 
-// ExcusesSilence reports whether clients with overdue requests get more time. They do during the first minute of a
-// network partition, because their packets may be arriving at a node that cannot forward them.
+// ExcusesSilence reports whether clients with overdue requests get more time. It returns true during the first minute
+// of a network partition, because the clients' packets may be arriving at a node that cannot forward them.
 func (t *Thread) ExcusesSilence() bool { return int64(t.Loop.Now()) < t.Engine.graceUntil.Load() }
 
 // requestBodyTimedOut responds with 408, unless the proxy itself has paused the client.
@@ -227,9 +227,9 @@ const streamSilence = 10 * time.Minute
 
 const eventStream = "text/event-stream"
 
-// isStream reports whether the response should be treated as a stream. Any response of unknown length may be one,
-// because AI model servers also stream JSON and plain text. The rule is stricter for a cache fetch, which other
-// requests may be waiting for: it counts only if it is an event stream.
+// isStream reports whether the response should be treated as a stream. Any response of unknown length may be a stream,
+// because AI model servers also stream JSON and plain text. The rule is stricter for a cache fetch, because other
+// requests may be waiting for it. There, only an event stream counts.
 func (x *Exchange) isStream() bool {
 	res := x.Session.Response
 	if res == nil || res.Length >= 0 {
@@ -244,9 +244,11 @@ func (x *Exchange) hasClient() bool {
 }
 
 // streamWait returns how much longer to wait for the response head once the default timeout.request has expired. Two
-// kinds of request get extra time: a POST, because an AI model server responds only after its computation, and a
-// request for an event stream, because many servers send the head with the first event. Other requests are better
-// served by a retry.
+// kinds of request get extra time:
+//   - a POST, because an AI model server responds only after its computation
+//   - a request for an event stream, because many servers send the head with the first event
+//
+// Other requests are better served by a retry.
 func (x *Exchange) streamWait() time.Duration {
 	req := x.Session.Request
 	mayBeSlow := req.Method == "POST" && !x.isIdempotent() || strings.Contains(req.Header.Get("accept"), eventStream)

@@ -106,9 +106,10 @@ func (w *windows) reserved() int64 {
 	return w.request.reserved + w.response.reserved
 }
 
-// followUpload tracks a request that has arrived completely, but of which up to a large window may still be buffered
-// for the backend. Until the backend has read it all, followUpload keeps restarting timeout.request and shrinks the
-// reservation. If the backend reads nothing, its connection's own timeout applies.
+// followUpload tracks a request that has arrived completely but is still partly buffered for the backend. The buffered
+// part can be as large as the enlarged window. Until the backend has read it all, followUpload keeps restarting
+// timeout.request and shrinks the reservation. If the backend reads nothing, the backend connection's own timeout
+// applies.
 func (x *Exchange) followUpload() {
 	if x.windows == nil || x.windows.request.reserved == 0 || !x.RequestComplete || !x.requestHeadSent || x.suspension.active {
 		return

@@ -40,8 +40,8 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
 
-	// guarded lists, in lower case, the header names in the filters' Identity that clients normally send themselves;
-	// see Guards.
+	// guarded lists the header names that are in a filter's Identity but that clients normally send themselves. The
+	// names are in lower case. See guards.
 	guarded []string
 
 	variants *variants // nil if no filter has a condition

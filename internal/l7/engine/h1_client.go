@@ -234,9 +234,8 @@ func (c *ClientH1) PauseBody()    { c.Transport.Pause() }
 func (c *ClientH1) ResumeBody()   { c.Transport.Resume() }
 func (c *ClientH1) Buffered() int { return c.Transport.Buffered() }
 
-// Abort ends the attempt and closes the connection, because the rest of its response would
-// be read as the next response. A tunnel whose two directions have ended first writes what
-// it has buffered.
+// Abort ends the attempt and closes the connection. If the connection were reused, the rest of this response would be
+// read as the next response. If both directions of a tunnel have ended, the buffered bytes are written first.
 func (c *ClientH1) Abort() {
 	ended := c.State == clientTunnel && c.exchange.RequestComplete && c.exchange.responseComplete
 	c.detach()
@@ -447,7 +446,8 @@ func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 		c.awaitOwner()
 	case res.parser.Framing == h1.Chunked && strings.HasPrefix(res.response.Header.Get("content-type"), eventStream):
 		// AI model servers such as llama.cpp close the connection after a stream even though they announced keep-alive.
-		// The next request on it would fail, and being a POST it could not be retried.
+		// If the connection were reused, the next request would fail. That request would be a POST, which cannot be
+		// retried.
 		c.Close()
 	default:
 		c.Transport.Resume()
@@ -456,9 +456,8 @@ func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 	deliver(x)
 }
 
-// noteKeepAlive stores the limits that a backend announces in Keep-Alive. Some backends
-// announce the total number of requests, others the remaining number. The lower
-// interpretation applies.
+// noteKeepAlive stores the limits that a backend announces in Keep-Alive. Some backends announce the total number of
+// requests, and others the remaining number. noteKeepAlive assumes whichever meaning allows fewer requests.
 func (c *ClientH1) noteKeepAlive(r *h1.Response) {
 	if r.IdleTimeout > 0 {
 		c.keepAliveTimeout = time.Duration(r.IdleTimeout) * time.Second

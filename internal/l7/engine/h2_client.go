@@ -63,7 +63,8 @@ const clientWindow = 1 << 30
 const maxPendingH2 = 100
 
 // maxSharedStreams is how many requests share a connection as long as another connection may be opened. During an
-// upgrade, all clients that share a connection are handed over together, and the more there are, the longer they pause.
+// upgrade, all clients that share a connection are handed over together. The more clients there are, the longer each
+// one pauses.
 const maxSharedStreams = 100
 
 // groupH2 holds one thread's connections to one backend.
@@ -444,9 +445,9 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	return true
 }
 
-// probe sends a PING when a request sent at sentAt ends without a response and nothing else has arrived since. This
-// detects a connection that a firewall has dropped. checkAlive can miss that if deadlines are short, because it only
-// checks while a stream is open.
+// probe sends a PING when a request ends without a response and nothing has arrived since sentAt, when the request was
+// sent. This detects a connection that a firewall has dropped. checkAlive can miss such a connection if deadlines are
+// short, because it only checks while a stream is open.
 func (c *clientH2) probe(sentAt time.Duration) {
 	if now := c.thread.Loop.Now(); !c.closed && c.lastReceived <= sentAt && now-c.lastReceived >= minProbeSilence && !c.awaitsPong() {
 		c.ping(now)
@@ -521,8 +522,8 @@ func (c *clientH2) unregister() bool {
 	return true
 }
 
-// gRPC servers close a connection at the fourth PING without a response frame in between, unless
-// the PINGs are 5 minutes apart (gRFC A8).
+// A gRPC server closes a connection if it gets four PINGs without having sent a response frame in between. PINGs that
+// are 5 minutes apart do not count (gRFC A8).
 const (
 	maxQuickPings    = 3
 	slowPingInterval = 310 * time.Second
@@ -560,8 +561,8 @@ type headLimit struct {
 // minSharedHead is the weight up to which heads always share connections.
 const minSharedHead = 4 << 10
 
-// soloPeriod is how long heads above minSharedHead get their own connections after such a head may have made the
-// backend close one.
+// If a head heavier than minSharedHead may have made the backend close a connection, all such heads get their own
+// connections for soloPeriod.
 const soloPeriod = time.Minute
 
 // maxShared returns the weight of the heaviest head that may share a connection.

@@ -244,7 +244,8 @@ func (c *clientH2) removePending(r *RequestH2) {
 	if i := slices.Index(c.pending, pendingH2{r, r.serial}); i >= 0 {
 		c.pending = slices.Delete(c.pending, i, i+1)
 	}
-	// Keep connecting to another node: its requests give up too soon for a slow handshake ever to finish.
+	// If the backend is another node, keep connecting. Requests to a node give up so soon that a slow handshake would
+	// never finish if it ended with them.
 	if len(c.pending) == 0 && c.endpoint.Key.node == "" {
 		c.close()
 	}

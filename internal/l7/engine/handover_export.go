@@ -67,8 +67,8 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 }
 
 // fitsConfiguration reports whether a receiving process with the current configuration would have the route and the
-// filters that the exchange needs. If not, the receiver would reject the whole group, which would then stay here even
-// after this request has ended.
+// filters that the exchange needs. A receiver that lacks them would reject the whole group. The group would then stay
+// in this process even after this request has ended.
 func (x *Exchange) fitsConfiguration(listener string) bool {
 	v := x.Thread.Engine.View.Load()
 	if v.Snapshot == x.View.Snapshot && listener == x.Session.Request.Listener {

@@ -103,7 +103,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	}
 	x.setRoute(p.route)
 	x.useChain(p.chain)
-	// Assume that every conditional filter was skipped, so that a retry does not trust a field that none verified.
+	// Assume that every conditional filter was skipped, so that a retry does not trust a field that no filter has
+	// verified.
 	x.skipped = math.MaxUint64
 	x.SetPool(p.pool)
 	x.setBackend(p.Backend)
@@ -165,9 +166,9 @@ func (x *Exchange) importTimes(t *handover.Times) {
 	}
 }
 
-// ImportBackend continues a handed-over backend connection. all lists its exchanges, and states their exported state in
-// the same order. The connection closes once they have ended, because the settings with which it was opened are
-// unknown.
+// ImportBackend continues a handed-over backend connection. all lists the connection's exchanges, and states[i] is the
+// exported state of all[i]. The connection closes once the exchanges have ended, because the settings with which it was
+// opened are unknown.
 func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*handover.Exchange) {
 	b := all[0].Backend
 	b.Endpoint.Open.Add(1)

@@ -21,8 +21,8 @@ func (x *Exchange) receive(req *l7.Request) {
 }
 
 // receiveRejected is like receive, but for a head that may be incomplete. It ignores forwarded addresses and takes the
-// connection's peer as the client, because the parser may have stopped after an address that the client forged and
-// before the one that a trusted proxy appended.
+// connection's peer as the client. The last forwarded address cannot be trusted here: the client may have forged it,
+// and the parser may have stopped before the address that a trusted proxy appended.
 func (x *Exchange) receiveRejected(req *l7.Request) {
 	req.Header.Del("x-forwarded-for")
 	if trusted := x.Thread.Engine.View.Load().trusted; trusted.HasHeader() {

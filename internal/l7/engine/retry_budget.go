@@ -18,7 +18,7 @@ const (
 type RetryBudget struct {
 	window   atomic.Int64 // number of the current window
 	requests [2]atomic.Int64
-	// collected is the loop time before which attemptBatches.retry will not read other threads' batches again.
+	// collected is a loop time. Until then, attemptBatches.retry does not read other threads' batches again.
 	collected atomic.Int64
 
 	mu      sync.Mutex
@@ -87,7 +87,8 @@ type attemptBatches []struct {
 
 const (
 	batchPools = 16
-	// collectAttemptsEvery bounds the cost of rejected retries, each of which would otherwise lock the batches of all threads.
+	// collectAttemptsEvery is the minimum time between two collections. Without it, every rejected retry would lock the
+	// batches of all threads.
 	collectAttemptsEvery = time.Millisecond
 )
 

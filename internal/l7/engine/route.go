@@ -164,8 +164,8 @@ func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
 	return all
 }
 
-// recordCanary counts a request on a canary route, if it was sent to the canary or the stable pool. A request that its
-// client abandoned is counted with the time until then, so that a pool that hangs shows up as slow.
+// recordCanary counts a request on a canary route, if it was sent to the canary or the stable pool. If the client
+// abandoned the request, the time that it waited counts as the latency. So a pool that hangs shows up as slow.
 func (t *Thread) recordCanary(x *Exchange) {
 	s, p := &x.Session, x.Route.Config.Promote
 	if x.kind == KindSubrequest || x.dispatchedAt == 0 || s.Pool == nil {

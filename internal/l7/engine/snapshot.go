@@ -30,8 +30,8 @@ type Snapshot struct {
 	guards     *guards // nil if no filter sets a field that belongs to the client
 	Redact     telemetry.Redactor
 	Listeners  map[string]*Listener
-	// formerBinds lists the previous configuration's listeners that lost their address, but whose open connections may
-	// use this configuration.
+	// formerBinds lists the previous configuration's listeners that have lost their address. Their open connections may
+	// still use this configuration.
 	formerBinds []*config.Listener
 	// Routes lists the configured routes in order, followed by the routes from Common.joined that have a cache.
 	Routes     []*Route
@@ -50,7 +50,8 @@ type Listener struct {
 	Index  *route.Table  // the route table; nil if the protocol has no routes
 	Common *Common       // nil if the listener has no filters or timeouts of its own
 	Secure *certs.Server // nil without TLS
-	// Pool is the destination on a tcp or tls listener for connections that no server name selects a pool for.
+	// Pool is the default destination on a tcp or tls listener. It gets the connections whose server name selects no
+	// other pool.
 	Pool *Pool
 
 	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
@@ -161,8 +162,8 @@ func (en *Engine) poolState(c *config.Pool) *poolState {
 }
 
 // isMisdirected reports whether the request is for a host that the listener passes through without decrypting. A
-// browser may send such a request on its connection to another host, if that host's certificate is valid for both (RFC
-// 9113, section 9.1.1). After a 421 it opens a new connection.
+// browser may send such a request on a connection that it opened to another host, if the certificate is valid for both
+// hosts (RFC 9113, section 9.1.1). After a 421, the browser opens a new connection.
 func (l *Listener) isMisdirected(host string) bool {
 	return l != nil && l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != ""
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// newGuards finds the backends that sit behind a filter that sets a field which clients may also send. It returns nil
-// if there are none.
+// newGuards finds the backends that need guarding: a filter in front of them sets a field that clients may also send.
+// It returns nil if there are none.
 func newGuards(s *Snapshot) *guards {
 	guarded := guardedPools(s)
 	if len(guarded) == 0 {

@@ -81,9 +81,9 @@ func (b *filterBuilder) common(l *config.Listener) (*Common, error) {
 	return common, nil
 }
 
-// needsValidRequest reports whether a filter must be left out for rejected requests. One reason is that its later
-// phases may rely on its request phases, which do not run. The other is that a rejection must be cheap, and not take a
-// goroutine or a compressor's memory.
+// needsValidRequest reports whether a filter must be left out for rejected requests. There are two reasons to leave one
+// out. The filter's later phases may rely on its request phases, which do not run. Or the filter may need a goroutine
+// or a compressor's memory, whereas a rejection must be cheap.
 func needsValidRequest(f Filter) bool {
 	return f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.RequestBody != nil || f.ResponseBody != nil || f.Blocking
 }
@@ -139,8 +139,8 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	return old.Common.joined
 }
 
-// join puts a listener's filters in front of r's. If r has a cache, that stage is rebuilt, because the filters before
-// it affect its keys, and its fetches take their timeouts from the route.
+// join puts a listener's filters in front of r's. If r has a cache, the cache stage is rebuilt. The preceding filters
+// affect the cache keys, and cache fetches take their timeouts from the route.
 func (b *filterBuilder) join(listener, r *Route) error {
 	filters := slices.Concat(listener.Chain.Filters, r.Chain.Filters)
 	if r.rule.Role.Has(config.Caches) {

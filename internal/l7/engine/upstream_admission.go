@@ -78,15 +78,16 @@ func (x *Exchange) admit(p *Pool) bool {
 	return false
 }
 
-// bypassesQueue reports whether the request bypasses an overloaded pool's queue, because the limit does not apply to its
-// class. The balancer ignores such a request: it overtakes the others, which would then be mistaken for long polls.
+// bypassesQueue reports whether the request bypasses an overloaded pool's queue, because the limit does not apply to
+// its class. The balancer ignores such a request. If the balancer counted it, the slower requests that it overtakes
+// would be mistaken for long polls.
 func (x *Exchange) bypassesQueue() bool {
 	l := &x.Backend.Pool.limit
 	return l.IsOn() && !l.AppliesTo(x.admission.class)
 }
 
-// errorOverloaded returns a 503 whose Retry-After equals connections.wait. Without that, the client would fill the
-// queue again at once.
+// errorOverloaded returns a 503 whose Retry-After equals connections.wait. Without Retry-After, clients would retry at
+// once and fill the queue again.
 func errorOverloaded(p *Pool) *l7.Error {
 	return &l7.Error{Status: 503, Reason: lb.Overload, RetryAfter: p.Config.Connections.Wait}
 }

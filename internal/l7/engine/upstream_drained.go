@@ -93,10 +93,10 @@ func (x *Exchange) errorDisabled() *l7.Error {
 	return &l7.Error{Status: 502, Reason: lb.BackendDisabled, Sent: true}
 }
 
-// A backend that is shutting down usually keeps serving its open connections until they go idle, or until a timeout
-// kills it along with the requests in progress. So once a backend is out of service or refuses new connections, its
-// existing connections are marked stale and serve no further requests. Idle ones are closed within a second, and the
-// others after their response.
+// A backend that is shutting down usually keeps serving its open connections until they go idle. If that takes too
+// long, a timeout kills the backend along with the requests in progress. So once a backend is out of service or refuses
+// new connections, its existing connections are marked stale and serve no further requests. Idle connections are closed
+// within a second, and busy ones after their response.
 
 // closeUnused marks as stale the connections to backends that the new state takes out of service.
 func (en *Engine) closeUnused(before, now *state.State) {

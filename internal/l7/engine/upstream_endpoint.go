@@ -160,7 +160,7 @@ func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
 }
 
 // yieldsPermit reports whether a connection must be closed rather than kept idle, to free its permit for other
-// processes. They can neither use the connection nor close it.
+// processes. Those processes can neither use an idle connection of this process nor close it.
 func (e *Endpoint) yieldsPermit(t *Thread, limits *config.PoolLimits) bool {
 	count := e.permits.Load()
 	if count == nil {
@@ -279,8 +279,8 @@ func IsSilent(fd int) bool {
 	return err == unix.EAGAIN
 }
 
-// sweep closes t's idle connections that have timed out. It inspects the connections only if one may have expired,
-// because with 10 000 backends each would be a CPU cache miss.
+// sweep closes t's idle connections that have timed out. It inspects the connections only if one may have expired. With
+// 10 000 backends, inspecting every connection would cost a CPU cache miss for each.
 func (e *Endpoint) sweep(t *Thread) {
 	e.drainStale(t)
 	s, now, staleBefore, retired := &e.IdleByThread[t.Index], t.Loop.Now(), e.staleBefore.Load(), e.Retired.Load()

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// idleTimeoutEstimate estimates after what idle time a backend closes a connection. Many
-// backends, uvicorn and Go among them, do not announce it. A request that arrives while the
-// backend closes the connection may fail, so no request uses a connection around that time.
-// All threads share the estimate. The zero value is a backend without a known timeout.
+// idleTimeoutEstimate estimates how long a backend lets a connection stay idle before closing it. Many backends,
+// including uvicorn and Go, do not announce this timeout. A request that arrives while the backend closes the
+// connection may fail, so no request uses a connection around that time. All threads share the estimate. The zero value
+// means that no timeout is known.
 type idleTimeoutEstimate struct {
 	lastIdle atomic.Int64 // idle time of the last connection that the backend closed, in ns
 	timeout  atomic.Int64 // idle time after which the backend closes connections, in ns; 0 if unknown

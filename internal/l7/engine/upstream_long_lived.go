@@ -5,9 +5,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request can wait for a connection that serves another request, but not for one that a client keeps
-// for hours: a tunnel, a TCP connection, a stream, or an idle bound connection. So the default of
-// connections.per_backend ignores long-lived connections. The limits of clients bound them instead.
+// It makes sense for a request to wait for a connection that is serving another request. It makes no sense to wait for
+// one that a client keeps for hours: a tunnel, a TCP connection, a stream, or an idle bound connection. So by default,
+// connections.per_backend ignores long-lived connections. The per-client limits bound them instead.
 
 // atLimit reports whether e has reached connections.per_backend.
 func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
@@ -19,8 +19,8 @@ func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {
 }
 
 // noteLongLived marks the connection as long-lived if it carries a tunnel or a stream. One HTTP/2 or HTTP/3 client
-// connection can open many of those, so each client may have only up to limits.per_client of them marked. The rest
-// count against per_backend like ordinary requests.
+// connection can open many tunnels or streams, so at most limits.per_client backend connections are marked for each
+// client. The rest count against per_backend like ordinary requests.
 func (c *ClientH1) noteLongLived() {
 	x := c.exchange
 	if c.longLived || c.State != clientTunnel && (c.State != clientBody || !x.isStream()) {

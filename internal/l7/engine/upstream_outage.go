@@ -28,8 +28,8 @@ const neverServed, isServing = 0, 1
 // waiters cannot keep a loop busy.
 const tryEvery = 100 * time.Millisecond
 
-// begin records that the pool has no backend. It returns how much longer requests may wait, given that they wait only
-// during the first longest of an outage.
+// begin records that the pool has no backend, and returns how much longer requests may wait. The wait is measured from
+// the start of the outage. For example, if longest is 5 s and the outage began 2 s ago, begin returns 3 s.
 func (o *outage) begin(now time.Time, longest time.Duration) time.Duration {
 	o.since.CompareAndSwap(isServing, uint64(now.UnixNano()))
 	switch since := o.since.Load(); since {
@@ -54,8 +54,8 @@ func (o *outage) isTryDue(now time.Duration) bool {
 	return now-time.Duration(o.lastTry.Load()) >= tryEvery
 }
 
-// noteOutages begins and ends outages when health checks or discovery change a pool. Requests alone would not do,
-// because a quiet pool may get none meanwhile.
+// noteOutages begins and ends outages when health checks or discovery change a pool. Requests cannot be relied on to
+// notice an outage, because a quiet pool may get none while it lasts.
 func (v *View) noteOutages(old *View) {
 	for _, p := range v.Pools {
 		if old == nil || old.ByName[p.Name] == nil {

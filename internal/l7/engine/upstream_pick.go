@@ -229,8 +229,8 @@ func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) in
 			best, bestRank = i, r
 		}
 	}
-	// Taking the first ready backend in the scan would give it the traffic of all the unusable ones before it. So the
-	// ready backends draw lots by weight instead.
+	// If the scan took the first ready backend, that backend would get the traffic of all the unusable ones before it.
+	// So one of the ready backends is chosen at random by weight.
 	least := math.Inf(1)
 	for k := range min(n, maxScanned) {
 		i := int((o.Key + uint64(k)) % uint64(n))

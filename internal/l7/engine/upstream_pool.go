@@ -169,8 +169,9 @@ func NewPeerPool(c *config.Pool) *Pool {
 	return &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, poolState: newPoolState()}
 }
 
-// AddPeerBackend adds another node to a pool from NewPeerPool. Connections to the node are kept as long as its name,
-// its address and the digest of the TLS secrets stay the same, and it is passed to KeepPeerBackends.
+// AddPeerBackend adds another node to a pool from NewPeerPool. Connections to the node are kept as long as the backend
+// is passed to KeepPeerBackends. They are not kept if the node's name, its address or the digest of the TLS secrets
+// changes.
 func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
 	en.mu.Lock()
 	defer en.mu.Unlock()

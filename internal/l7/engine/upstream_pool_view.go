@@ -119,8 +119,8 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 	policy.RemovedServes = policy.OneAtATime && len(serving) == 1 && !slices.ContainsFunc(p.members, serves)
 	facts := make([]state.Backend, len(p.members))
 	for i, b := range p.members {
-		// If the serving backend's host name now resolves to a new address, that address takes over. Otherwise a
-		// standby would serve until the first check.
+		// If the serving backend's host name now resolves to a new address, that address takes over. Without this rule,
+		// a standby would serve until the new address has had its first health check.
 		succeeds := policy.RemovedServes && b.Config.Name != "" && b.Config.Name == serving[0].Config.Name
 		f := o.State.Backend(b.ID(), b.Config.Weight, b.Config.Backup)
 		f.Ejected, f.Serves, f.Superseded = o.ejected[b.ID()] != nil, serves(b) || succeeds, !o.State.MayWrite(b.ID())

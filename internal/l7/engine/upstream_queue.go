@@ -167,8 +167,8 @@ func (p *QueueEntry) TryConnect() bool {
 	return false
 }
 
-// yields reports whether p must let an older waiter from another queue, which has already been woken, connect to e
-// first.
+// yields reports whether p must let another waiter connect to e first. That is the case if an older waiter in another
+// queue has already been woken.
 func (p *QueueEntry) yields(e *Endpoint) bool {
 	precedes := func(q *connpool.Queue) bool {
 		return q != p.Queue && q.HasWokenBefore(p.position.Since-connpool.OtherThreadDelay)
@@ -177,8 +177,8 @@ func (p *QueueEntry) yields(e *Endpoint) bool {
 }
 
 // successor returns the pool whose backends serve p's waiters. That is normally the current pool with the same name,
-// because operators add backends precisely when requests are waiting. But it stays p if the new pool has another
-// protocol or balances by hash, because a waiting request cannot change its protocol and has no hash key.
+// because operators add backends precisely when requests are waiting. But successor returns p itself if the new pool
+// has another protocol or balances by hash. A waiting request cannot change its protocol, and has no hash key.
 func (p *Pool) successor() *Pool {
 	if next := p.current.Load(); next.Config.Protocol == p.Config.Protocol && !next.Config.Hashes() {
 		return next

@@ -74,8 +74,8 @@ func (s slowStarts) shares(p *config.Pool, now time.Time) (shares slowStartShare
 	return shares, next
 }
 
-// slowStartScale multiplies all weights of a pool during a slow start. Weights are integers, and without it a weight of 1 could
-// not grow in steps.
+// slowStartScale multiplies all weights in a pool during a slow start. Weights are integers, so an unscaled weight of 1
+// could not be divided into steps.
 const slowStartScale = 100
 
 // scale returns the current weight of a backend of the pool.

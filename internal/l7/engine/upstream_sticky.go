@@ -83,8 +83,8 @@ func (s *stickySessions) Find(cookie string) *Backend {
 	return nil
 }
 
-// setCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. It keeps the tokens
-// that inUse reports for other pools with the same cookie.
+// setCookie returns the Set-Cookie field for a session on b, or "" if the client needs none. Other pools may share the
+// cookie, so an existing token is kept if inUse returns true for it.
 func (s *stickySessions) setCookie(session *l7.Session, b *Backend, inUse func(cookie, token string) bool) string {
 	had, now := s.cookie(session.Request), time.Now()
 	if s.Find(had) == b && !httpmsg.SessionCookieIsDue(s.config, had, now) {

@@ -82,8 +82,8 @@ func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 	return all
 }
 
-// promote gives the waiter the next free permit, which could otherwise go back to the preempted network. It returns
-// false if the waiter no longer needs one.
+// promote gives the waiter the next free permit, so that the preempted network cannot take that permit back. It returns
+// false if the waiter no longer needs a permit.
 func (w starvedWaiter) promote() bool {
 	p := w.entry
 	return p.Queue != nil && p.backend != nil && p.backend.Endpoint == w.limit.endpoint && p.position.Since == w.since &&
