@@ -19,11 +19,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 )
 
-// This file enforces the limits on connections and memory. New clients are rejected above
-// limits.connections, the connection limit of a listener and limits.per_client, and when
-// only the file descriptors reserved for backends are left. Without a descriptor for a
-// backend connection a request gets a 503. When memory use approaches limits.memory, the
-// proxy first ends keep-alive, then rejects the requests of the largest clients.
+// This file enforces the limits on connections and memory. New clients are rejected above limits.connections, a
+// listener's connection limit or limits.per_client. They are also rejected when the only free file descriptors are
+// those reserved for backends. A request gets a 503 if no descriptor is left for its backend connection. When memory
+// use approaches limits.memory, the proxy first ends keep-alive, and then rejects requests from the clients that use
+// the most memory.
 
 // admit counts a new client, or returns the reason to reject it.
 func (a *acceptor) admit(v *engine.View, l *engine.Listener, fd int, peer netip.AddrPort) (connectionUses, lb.Reason) {
@@ -229,7 +229,8 @@ func (c *connectionCounts) release(u connectionUses) {
 	c.table.Release(u.total)
 }
 
-// memoryID identifies the shared memory behind the counts. It works because each table derives different keys.
+// memoryID identifies the shared memory that holds the counts. Each table derives a different key from the same name,
+// so the key can serve as an ID.
 func (c *connectionCounts) memoryID() uint64 { return c.names.Key("\x00memory") }
 
 func (c *connectionCounts) moving(u connectionUses) handover.Counted {

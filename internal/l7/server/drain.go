@@ -106,8 +106,8 @@ func (srv *Server) Drain(deadline, end time.Time) {
 		if left.Add(-1) > 0 {
 			return
 		}
-		// Only now has every loop stopped accepting. Any earlier, the process could exit while a loop accepts another
-		// connection.
+		// Every loop has now stopped accepting. If the flag were set any earlier, the process could exit while a loop
+		// accepts another connection.
 		srv.acceptStopped.Store(true)
 		if srv.Connections.Load() == 0 {
 			go srv.finishAfterWrites()
@@ -153,7 +153,8 @@ func (srv *Server) DrainProgress() *stats.Handover {
 		return nil
 	}
 	now := srv.handoverProgress()
-	// Loaded second, so that a result taken after closeRemaining began closing is never returned.
+	// lastProgress is loaded after now was computed. So if closeRemaining has begun to close connections meanwhile, now
+	// is not returned.
 	return cmp.Or(srv.lastProgress.Load(), &now)
 }
 

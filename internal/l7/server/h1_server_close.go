@@ -131,7 +131,8 @@ func (s *ServerH1) handleFIN() {
 }
 
 // servesHalfClosed reports whether a client that sends FIN after its request still gets the response. The FIN is
-// ambiguous: a client that has closed its socket sends the same FIN, and resets the connection when it receives data.
+// ambiguous, because a client that has closed its socket completely sends the same FIN. Such a client resets the
+// connection when it receives data.
 //
 // A generated response is always sent, because there is no backend work to cancel. A request waiting in a backend's
 // queue is always dropped by the caller, because most such clients have given up.

@@ -8,10 +8,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Some clients, httpx among them, fail every request in progress on a connection when GOAWAY arrives, even if its
-// response is arriving. So a draining connection waits, for at most half of the drain time, for a moment without
-// streams. The GOAWAY then follows the last response in the same write. A later GOAWAY could race with the next
-// request, which those clients would lose.
+// Some clients, including httpx, fail every request in progress on a connection when GOAWAY arrives, even a request
+// whose response has begun. So a draining connection waits for a moment without streams. It waits for at most half of
+// the drain time. The GOAWAY then follows the last response in the same write. If it were sent later, it could race
+// with the next request, which those clients would lose.
 //
 // A client with many concurrent tasks may always have a stream open. After the first half of
 // the drain time, the connection therefore withholds the end of each response until all
@@ -72,7 +72,8 @@ func (c *ServerH2) goawayDue() time.Duration {
 }
 
 // drainBusy handles a draining connection that has never been without streams. It starts withholding the ends of
-// responses. But if one response is taking so long that this would only delay the others, it sends GOAWAY at once.
+// responses. But if one response is taking very long, withholding would only delay the others, so drainBusy sends
+// GOAWAY at once.
 func (c *ServerH2) drainBusy(now time.Duration) {
 	maxDelay, delayed := c.thread.maxEndDelay(), c.EndsHeldUntil > 0
 	c.conn.Each(func(s *h2.Stream) {

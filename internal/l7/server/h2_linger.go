@@ -13,10 +13,9 @@ const MaxLingeringStreams = 50
 // linger discards the rest of a request whose response is complete. The client gets flow
 // control credit for it, so that its other streams continue.
 //
-// RFC 9113 (section 8.1) allows a server to send RST_STREAM with NO_ERROR after such a
-// response. curl before version 8 loses the response if both arrive in one read. httpx
-// loses it if the reset arrives before the whole request is sent. So the reset follows only
-// after the client has been silent for a moment.
+// RFC 9113 (section 8.1) allows a server to send RST_STREAM with NO_ERROR after such a response. But curl before
+// version 8 loses the response if the response and the reset arrive in one read. httpx loses the response if the reset
+// arrives before the whole request is sent. So the reset follows only after the client has been silent for a moment.
 func (st *StreamH2) linger() {
 	if st.Conn.lingeringStreams >= MaxLingeringStreams {
 		st.stopUpload()

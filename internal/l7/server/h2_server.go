@@ -257,8 +257,9 @@ func (c *ServerH2) StreamWritable(s *h2.Stream) {
 	if st := s.Owner.(*StreamH2); st.exchange != nil {
 		st.exchange.ClientWritable()
 	}
-	// A fast client can take more at once than a stream keeps queued. Less urgent streams would then fill the socket
-	// before the loop has read from this stream's backend again, so they wait for one loop iteration.
+	// A fast client can accept more data at once than a stream keeps queued, so the queue may run empty. Less urgent
+	// streams would then fill the socket before the loop has read from this stream's backend again. To prevent that,
+	// they wait for one loop iteration.
 	if st, open := s.Owner.(*StreamH2); open && st.backlogged && s.Buffered() == 0 {
 		st.backlogged = false
 		if c.conn.Precedes(s) {
@@ -381,8 +382,9 @@ func (c *ServerH2) stillReads() bool {
 }
 
 // shares divides the connection's progress since the last check evenly among the streams that are waiting to send.
-// sentShare is each stream's share of the bytes that all streams have sent. ackedShare is its share of newlyAcked, less
-// the bytes sent, because during a download the kernel's buffer shrinks and grows at random.
+// sentShare is each stream's share of the bytes that all streams have sent. ackedShare is each stream's share of
+// newlyAcked minus the bytes sent. The subtraction is needed because the kernel's buffer shrinks and grows at random
+// during a download.
 func (c *ServerH2) shares() (sentShare, ackedShare int64) {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0

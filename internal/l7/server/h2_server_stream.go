@@ -24,7 +24,8 @@ type StreamH2 struct {
 	lastSent     int64 // stream.Sent() at the last check
 	stalledSince time.Duration
 	noWindow     bool // it began without a window
-	// backlogged is set if much was queued since the queue was last empty, so the backend probably has more to send.
+	// backlogged is set if a lot of data was queued since the queue was last empty. The backend then probably has more
+	// to send.
 	backlogged bool
 
 	lingerBudget *lingerBudget // non-nil while the rest of the request is being discarded

@@ -9,9 +9,9 @@ import (
 )
 
 // A stream is stalled if its client opened it without a window, or has read none of the response since the last call to
-// dropStalled. Until it ends, it occupies a backend connection and up to 3 MiB of the kernel's TCP memory, of which the
-// whole host has about 2 GiB. Yet a hundred such streams cost the client only one connection and a kilobyte. So if a
-// thread has many stalled streams, clients that already have some get no new streams.
+// dropStalled. A stalled stream occupies a backend connection and up to 3 MiB of the kernel's TCP memory. The whole
+// host has only about 2 GiB of that memory. Yet a hundred such streams cost the client only one connection and a
+// kilobyte. So if a thread has many stalled streams, clients that already have some get no new streams.
 const (
 	MaxStalledStreams   = 128 // per thread; above it MaxStalledPerClient applies
 	MaxStalledPerClient = 4

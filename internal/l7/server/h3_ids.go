@@ -14,9 +14,10 @@ type idKey struct {
 	node uint32
 }
 
-// idSource creates the connection IDs for one socket. A worker that replaces a crashed one inherits its socket numbers,
-// and must recognise the old IDs as foreign. So the last byte of the nonce is a keyed hash of the preceding bytes,
-// which exposes 255 out of 256 IDs from an earlier socket.
+// idSource creates the connection IDs for one socket. A worker that replaces a crashed one inherits the same socket
+// numbers, but must recognise that the crashed worker's IDs are not its own. So the last byte of the nonce is a hash of
+// the preceding bytes, and each idSource uses a different seed. An ID from an earlier socket passes this check only by
+// chance, 1 time in 256.
 type idSource struct {
 	key  idKey
 	seed maphash.Seed

@@ -75,7 +75,7 @@ func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 
 // Leave drains the socket's connections, and closes the socket after the last one. It still serves clients whose
 // handshake has begun, or whose first packet is waiting in the socket. If other workers keep running, new clients
-// already reach those.
+// already go to those workers.
 func (a *listenerH3) Leave() {
 	if a.leaves {
 		return

@@ -59,7 +59,8 @@ const (
 const (
 	MaxResetsH3  = 100  // malformed or rejected streams within 10 s
 	MaxControlH3 = 1000 // burst of frames without content; a tenth of it is refilled per second
-	// Each request earns this many more such frames, because browsers use them to send and change its priority.
+	// Each request allows the client this many more frames without content, because browsers use such frames to set and
+	// change priorities.
 	controlPerRequestH3 = 4
 )
 
@@ -217,8 +218,8 @@ func (c *ServerH3) Expired(*loop.Timer) {
 	}
 }
 
-// keepAlive sends a packet if requests are open and the connection was silent since the last check.
-// Otherwise the idle timeout of QUIC, at either side, would end a silent stream.
+// keepAlive sends a packet if requests are open and the connection was silent since the last check. Without that
+// packet, either side's QUIC idle timeout would end a silent stream.
 func (c *ServerH3) keepAlive() {
 	if len(c.Streams) == 0 {
 		return
@@ -242,8 +243,9 @@ const (
 func (c *ServerH3) stillSends() bool {
 	sent := c.Conn.Sent()
 	c.quietChecks++
-	// Retransmissions become rare while a client is unreachable, so unacknowledged output counts as well. A GOAWAY and an
-	// MTU probe must not count, or every client that has left without closing would hold up the drain.
+	// Retransmissions become rare while a client is unreachable, so unacknowledged output counts as sending too. But
+	// the threshold must be above the size of a GOAWAY and an MTU probe. If those counted, every client that has left
+	// without closing would hold up the drain.
 	if sent-c.Sent >= FullPacketH3 && c.Sent > 0 || c.Conn.InFlight() >= 2*FullPacketH3 {
 		c.quietChecks = 0
 	}

@@ -127,11 +127,11 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 }
 
 // mayEndSoon reports whether the request may turn out to have no body, although its stream has not ended yet. Some
-// clients send the end of the stream in a separate packet, so the exchange is delayed briefly. Otherwise the backend
-// would get a body of unknown length, which many reject.
+// clients send the end of the stream in a separate packet, so the exchange is delayed briefly. If the exchange started
+// at once, the backend would get a body of unknown length, which many backends reject.
 //
-// The first body byte ends the wait. So the only clients exempted are those that may wait for a response before they
-// send it.
+// The first body byte ends the delay. So the delay is skipped only for clients that may wait for a response before they
+// send their body.
 func (st *streamH3) mayEndSoon() bool {
 	r := &st.request
 	return r.Length < 0 && st.tunnel == httpmsg.NoTunnel && !r.Header.Has("expect") && !grpc.IsNative(r)

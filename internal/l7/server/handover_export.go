@@ -13,9 +13,9 @@ import (
 )
 
 // binding holds the objects with which this process serves a group. The sender keeps its binding so that it can take
-// the group back, even if its configuration has changed by then. While a process holds a binding, the clients count as
-// connected and in their backends' loads, so that a drained backend does not look empty while its last connection is
-// moving.
+// the group back, even if the sender's configuration has changed by then. While a process holds a binding, the clients
+// count as connected, and count in their backends' loads. So a drained backend does not look empty while its last
+// connection is moving.
 type binding struct {
 	view     *engine.View
 	followed *engine.Snapshot // the configuration that the clients' listener names refer to

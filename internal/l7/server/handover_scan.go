@@ -9,22 +9,23 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// A connection is not served between its export and its import. To keep that pause short, each thread walks through its
-// clients and detaches groups only while the process has fewer than maxInTransit sockets on their way. All other
-// clients are served meanwhile. The thread repeats the walk, at growing intervals, for those that could not move.
+// A connection is not served between its export and its import. To keep that pause short, a thread detaches groups only
+// while the process has fewer than maxInTransit sockets in transit. All other clients are served meanwhile. Each thread
+// walks through its clients, and repeats the walk at growing intervals for the clients that could not move.
 //
-// A client that may still move is not asked to leave. The scan releases it to the drain when its obstacle is a lasting
-// one, or when half of the drain time is over. It can still move after that.
+// A client that may still move is not asked to leave. The scan releases a client to the drain if the client's obstacle
+// is a lasting one, or when half of the drain time is over. A released client can still move.
 
 const (
 	maxInTransit      = 64      // sockets; the last group may exceed it
 	maxBytesInTransit = 4 << 20 // the last group may exceed this too
 	scanAtOnce        = 1024    // clients per loop iteration
 	maxScanInterval   = time.Second
-	// After retireAfter, the shared backend connections of a group that cannot move get no new requests. The requests
-	// that hold a group back are mostly short, so it then breaks up into smaller groups.
+	// If a group still cannot move after retireAfter, its shared backend connections get no new requests. The requests
+	// that hold a group back are mostly short, so the group soon breaks up into smaller groups.
 	retireAfter = time.Second
-	// lastCall is how long before the exit a request is cut if it keeps other connections from moving.
+	// A request that keeps other connections from moving is cut when the process has only lastCall left before it
+	// exits.
 	lastCall = 2 * time.Second
 )
 
@@ -46,8 +47,8 @@ type scan struct {
 	blocked map[engine.BackendConn]bool
 }
 
-// standing packs the obstacle from the last attempt to move a client together with the released bit, because Client has
-// only one byte to spare.
+// standing packs two values into one byte, because Client has no more to spare: the obstacle from the last attempt to
+// move the client, and the bit released.
 type standing uint8
 
 // released is set once the worker's drain applies to the client.

@@ -11,8 +11,8 @@ import (
 // Many clients send their whole request before they read. A close with unread bytes would
 // send a RST, and the client could lose the response.
 //
-// Lingering ends after a silence of timeouts.linger, after limits.linger, if the client
-// sends less than limits.body_rate, and earlier while connections or memory are short.
+// Lingering ends after a silence of timeouts.linger, after a total time of limits.linger, or if the client sends more
+// slowly than limits.body_rate. It ends earlier while connections or memory are short.
 type lingerBudget struct {
 	startedAt time.Duration // loop time
 	spanStart time.Duration // start of the current measurement of the rate

@@ -21,7 +21,8 @@ import (
 type acceptor struct {
 	thread   *Thread
 	listener string
-	// bind is the listener's bind address, as of the last configuration in which it matched this socket.
+	// bind is the listener's bind address. It comes from the last configuration in which the bind address matched this
+	// socket.
 	bind      netip.AddrPort
 	ln        *loop.Listener
 	openCount *atomic.Int64  // the listener's open connections in this process
@@ -139,7 +140,8 @@ type ListenerInfo struct {
 	OpenCount *atomic.Int64 // the listener's open connections in this process
 	Scheme    string
 	local     netip.AddrPort
-	// bind is the listener's bind address, as of the last configuration in which it matched the connection's address.
+	// bind is the listener's bind address. It comes from the last configuration in which the bind address matched the
+	// connection's address.
 	bind netip.AddrPort
 
 	// total and ofListener identify the entries in the node-wide connection counts. Clients can share them, because an
@@ -152,8 +154,8 @@ type Client struct {
 	*ListenerInfo
 	addr netip.Addr
 	port uint16
-	// moved is set, and the connection drains, if its row now belongs to another node or its address to another
-	// listener.
+	// moved is set if the connection's row now belongs to another node, or if its address now belongs to another
+	// listener. The connection then drains.
 	moved    bool
 	standing standing          // the client's state in a handover
 	counted  quota.Use         // the permit that counts this connection against limits.per_client

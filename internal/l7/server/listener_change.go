@@ -11,10 +11,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/handover"
 )
 
-// FollowListeners applies a new configuration to the open connections. It drains those whose address has left its
-// listener or now has another protocol. That is needed because a connection refers to its listener by name, so a busy
-// one would keep using routes that its address no longer offers. It also closes the connections that their listener no
-// longer admits.
+// FollowListeners applies a new configuration to the open connections. It drains a connection whose address no longer
+// belongs to the same listener, or now has another protocol. A connection refers to its listener by name. Without the
+// drain, a busy connection would keep using routes that are no longer offered at its address. FollowListeners also
+// closes the connections that their listener no longer admits.
 //
 // Call it for each configuration, before that configuration's listeners start to accept.
 func (srv *Server) FollowListeners(now *engine.Snapshot) {
@@ -65,10 +65,12 @@ func isUnchanged(next, old *engine.Listener) bool {
 		canContinue(next.Config, old.Config) && next.Secure.AdmitsSame(old.Secure)
 }
 
-// changeFor returns the change for a connection, and false if there is none. The successor is the listener that now has the
-// connection's address if that listener can continue it, and otherwise the old one. If one of a listener's additional
-// addresses is removed, its connections pass to the first address, because an upgrade hands over only connections whose
-// listener exists.
+// changeFor returns the change for a connection, and false if there is none. The successor is the listener that now has
+// the connection's address, provided that this listener can continue the connection. Otherwise the old listener keeps
+// the connection.
+//
+// If one of a listener's additional addresses is removed, the connections to that address pass to the listener's first
+// address. That is needed because an upgrade hands over only connections whose listener exists.
 func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok bool) {
 	name := conn.clientInfo().Listener
 	old := d.before.Listeners[name]
@@ -194,7 +196,8 @@ func (a *acceptor) follow(changes *listenerChanges) {
 }
 
 // checkAddress returns an error if v has given a handed-over client's address to another listener. Old workers get a
-// configuration later than new ones, so otherwise neither process would apply that change to the connection.
+// configuration later than new ones. Without this check, neither the sender nor the receiver would apply that change to
+// the connection.
 func checkAddress(v *engine.View, c *handover.Client) error {
 	binds := func(l *config.Listener) bool {
 		return l.Bind == c.Local || l.Bind.Addr().IsUnspecified() && l.Bind.Port() == c.Local.Port()

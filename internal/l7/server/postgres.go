@@ -120,8 +120,8 @@ func (p *postgresConn) reply(b byte) {
 }
 
 // cancel sends a cancel request to every backend that may have the session, because another worker or node may be
-// carrying it. The wrong backends ignore the request's key. The client waits until its connection closes, so the
-// request cannot cancel its next query by mistake.
+// carrying the session. Backends that do not know the request's key ignore it. The client waits for its connection to
+// close, so a late cancel request cannot hit the client's next query.
 func (p *postgresConn) cancel(request []byte) {
 	backends := p.candidates()
 	p.received, p.cancels = request, make([]cancelConn, len(backends))

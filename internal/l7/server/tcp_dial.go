@@ -234,8 +234,8 @@ func (d *tcpDial) CanRiskTrial() bool { return len(d.tried) <= 1 }
 func (d *tcpDial) NeedsAnother() bool { return true }
 
 // backendClosed notes that the backend closed the connection before the client did. Closing within a second counts as
-// an error. Otherwise such a backend, for example a database at its connection limit, would have the fewest connections
-// and attract all new ones.
+// an error. A database at its connection limit, for example, closes new connections at once. If that were not an error,
+// the database would have the fewest connections and attract all new ones.
 func (d *tcpDial) backendClosed() {
 	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
 		d.backend.Load.Stats.ErrorsOf(true).Add(now)
