@@ -55,8 +55,8 @@ __attribute__((noinline)) int is_trusted(struct address *a)
 }
 
 /*
- * Whether a node sent this frame. If this host is itself a node, its XDP program has already searched for all other
- * packets.
+ * Whether a node sent this frame. Only such frames need a search here: if this host is itself a node, its XDP program
+ * has already searched for the connections of all other packets.
  */
 INLINE int is_from_node(struct __sk_buff *skb, const struct agent *agent)
 {
@@ -90,7 +90,7 @@ int accept_packet(struct __sk_buff *skb)
 	return check_segment(skb, &h, &ends);
 }
 
-/* Whether the packet encapsulates a packet to a VIP. If not, and the packet is a query, *protocol is set to QUERY_ASK. */
+/* Whether the packet encapsulates a packet to a VIP. If the packet is a query instead, sets *protocol to QUERY_ASK. */
 INLINE int find_inner(struct __sk_buff *skb, const struct headers *h, __u32 *offset, __u8 *protocol)
 {
 	struct { struct udphdr udp; struct gue gue; } gue;
@@ -188,7 +188,10 @@ __attribute__((noinline)) int send_message(struct __sk_buff *skb, struct query *
 	return bpf_redirect(skb->ifindex, 0);
 }
 
-/* Passes a packet to a VIP, unless it belongs to a connection that this host lacks. ends is NULL without a tunnel. */
+/*
+ * Passes a packet that is addressed to a VIP, unless this host lacks its connection. ends is NULL if there was no
+ * tunnel.
+ */
 __attribute__((noinline)) int check_segment(struct __sk_buff *skb, struct headers *h, struct tunnel_ends *ends)
 {
 	struct query q = { .gue = { .words = QUERY_WORDS, .protocol = QUERY_RETURNED } };

@@ -146,8 +146,8 @@ type Served struct {
 	More     uint16 // further ports after Port
 }
 
-// VIPFragments is a flag of a VIP that accepts fragments. Its rows depend on
-// addresses only.
+// VIPFragments is the flag of a VIP that accepts fragments. The row of a packet to such a VIP is chosen by its
+// addresses, without the ports.
 const VIPFragments = 1
 
 // VIP lists the ports of a VIP address. The first Ports entries of Port are in use. Later fragments carry no port, so

@@ -69,7 +69,7 @@ INLINE int is_capturing(const struct node *node)
 	return *(const volatile __u8 *)&node->flags & NODE_CAPTURING;
 }
 
-/* Copies up to that many bytes of the frame. */
+/* Copies at most `bytes` bytes of the frame into the sample. */
 INLINE int copy_frame(struct xdp_md *ctx, struct sample *s, __u32 bytes)
 {
 	__u32 length = bpf_xdp_get_buff_len(ctx);

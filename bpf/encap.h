@@ -4,10 +4,11 @@
  *
  *	Ethernet | IP | UDP to TUNNEL_PORT | GUE | path | more hops | the packet
  *
- * The hops are the nodes that may own the flow, in the order to try them. The path header has
- * their number and the index of the current one, which is the outer destination. The addresses
- * of the second and third hop follow. From the outer IP header on, the headers have 40 bytes and
- * 4 per further hop; over IPv6, 60 and 16.
+ * The hops are the nodes that may own the flow, in the order to try them. The path header holds the number of hops and
+ * the index of the current hop, which is the outer destination. The addresses of the second and third hop follow.
+ *
+ * Over IPv4 the headers take 40 bytes (IP 20, UDP 8, GUE 4, path 8), plus 4 for each further hop. Over IPv6 they take
+ * 60 bytes, plus 16 for each further hop.
  */
 #pragma once
 

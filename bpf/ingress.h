@@ -146,9 +146,9 @@ INLINE struct owners changed_owners(const struct node *node, __u64 row, __u32 fl
 }
 
 /*
- * The owners for a withdrawn VIP. New connections go to the failover owner, unless this node
- * holds them half-open. Segments may belong to a connection on this node, at the failover
- * owner, or at an owner of the row.
+ * Returns the owners for a withdrawn VIP. A SYN goes to the failover owner, unless this node already holds its
+ * connection half-open. Other segments may belong to a connection on this node, at the failover owner, or at an owner
+ * of the row.
  */
 INLINE struct owners failover_owners(__u64 row, int begins)
 {

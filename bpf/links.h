@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Sending through interfaces that are no plain cards. The XDP program adds the tag of a VLAN itself.
- * It passes frames for other interfaces, such as bridges, with a mark, and neighbour.c sends them.
- * The mark is the group bit of the source address, which no valid frame has (IEEE 802.3, clause 3.2.3).
+ * Sending through interfaces other than plain network cards. For a VLAN, the XDP program adds the tag itself. For other
+ * interfaces, such as bridges, it marks the frame and passes it to neighbour.c, which sends it. The mark is the group
+ * bit of the source MAC address, which is never set in a valid frame (IEEE 802.3, clause 3.2.3).
  */
 #pragma once
 

@@ -279,8 +279,8 @@ INLINE void count(__u32 reason)
 }
 
 /*
- * The result for a packet: the verdict, and the reason in the bits above, which the
- * program removes at its end.
+ * A packet's result holds the XDP verdict in its low 8 bits and the reason in the higher bits. The program strips the
+ * reason before it returns the verdict to the kernel.
  */
 #define VERDICT(result) ((result) & 0xff)
 #define REASON(result) ((__u32)(result) >> 8)

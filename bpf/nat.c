@@ -243,8 +243,9 @@ __attribute__((noinline)) int reserve_port(int rested)
 }
 
 /*
- * Tries to write the new query at a shared port; returns 0 or a reason. Queries leave half of the ports to flows.
- * A reservation that expires within two seconds is not extended, because take_port may be replacing it.
+ * Tries to record the new DNS query under a shared source port; returns 0 or a reason. Queries use only half of the
+ * ports, so that the rest stay free for flows. A reservation that expires within two seconds is not extended, because
+ * take_port may be replacing it.
  */
 __attribute__((noinline)) int share_port(__u32 id)
 {

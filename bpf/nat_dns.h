@@ -53,7 +53,7 @@ INLINE int is_shared(const struct nat_entry *reservation)
 	return reservation && !reservation->other.protocol;
 }
 
-/* Returns the query that a message belongs to, or NULL. It adds the ID to the key of a shared port. */
+/* Returns the query that a DNS message belongs to, or NULL. If the port is shared, the message's ID is added to *key. */
 INLINE struct nat_entry *query_of(struct __sk_buff *skb, const struct headers *h, void *table, struct nat_tuple *key)
 {
 	key->query = message_id(skb, h);

@@ -2,11 +2,11 @@
 
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * The program at the ingress of traffic control. It sends the frames that the XDP program has marked
- * (links.h): the kernel can use any interface and resolves MAC addresses, without ip_forward. It also
- * replies to lookups of VIPs (resolve.h).
+ * The program at the ingress of traffic control. It sends the frames that the XDP program has marked (links.h). Unlike
+ * XDP, the kernel can send through any interface and resolve MAC addresses, and it needs no ip_forward for this. The
+ * program also replies to lookups of VIPs (resolve.h).
  *
- * A host of the LAN can forge a mark. So a marked frame goes only where its packet is addressed to.
+ * Any host on the LAN can forge a mark, so a marked frame is only ever sent to the destination that its packet names.
  */
 #include "resolve.h"
 #include "service.h"

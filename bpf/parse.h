@@ -247,7 +247,7 @@ INLINE int read_ipv6(struct cursor *c, struct ipv6hdr *ip, struct packet *p)
 /* The last six flags of a TCP header. */
 enum { FIN = 1, SYN = 2, RST = 4, PSH = 8, ACK = 16, URG = 32 };
 
-/* Segments to a VIP have ACK, except for SYN and RST. SYN excludes ACK, FIN and RST. */
+/* Checks the TCP flags. Every segment to a VIP must have ACK, SYN or RST set, and a SYN must not have ACK, FIN or RST. */
 INLINE int read_tcp(struct cursor *c, struct packet *p)
 {
 	struct tcphdr *tcp = take(c, sizeof(*tcp));

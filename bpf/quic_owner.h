@@ -74,7 +74,10 @@ __attribute__((noinline)) int steer_by_id(struct xdp_md *ctx, __u32 l3, __u32 l4
 			return pass_or_drop(REASON_QUIC_LOCAL);
 		peer = peer_of_number(number);
 	}
-	/* A worker would reset the connection. While rows converge, its node may be alive. */
+	/*
+	 * If the ID names no member, a worker here would reset the connection. But while rows converge, that node may be
+	 * alive.
+	 */
 	if (unlikely(peer == NO_MEMBER && !(head[0] & QUIC_LONG)))
 		return pass_or_drop(is_converging(node, 0) ? REASON_CONVERGING : REASON_QUIC_UNKNOWN);
 	if (likely(peer && peer != NO_MEMBER)) {

@@ -45,8 +45,8 @@ INLINE int select_by_id(struct sk_reuseport_md *ctx, const struct quic_bind *bin
 }
 
 /*
- * Other packets begin a connection, or belong to one that has ended. The kernel's own choice
- * would include the sockets of workers that drain.
+ * A packet whose ID selects no socket either begins a connection or belongs to one that has ended. It goes to a socket
+ * that accepts new connections. If the kernel chose instead, it could pick the socket of a draining worker.
  */
 SEC("sk_reuseport")
 int steer_quic(struct sk_reuseport_md *ctx)

@@ -311,8 +311,8 @@ __attribute__((noinline)) __u32 find_message(struct xdp_md *ctx, __u32 l3, struc
 }
 
 /*
- * Whether a message carries the whole segment that it describes. No other packet may be forwarded, because its sender
- * could then reach any port or host, or bypass the SYN limit. Sets f->length.
+ * Whether a message carries the whole segment that it describes. Only that segment may be forwarded. If a message could
+ * carry any packet, its sender could reach any port or host, or bypass the SYN limit. Sets f->length.
  */
 __attribute__((noinline)) int has_segment(struct xdp_md *ctx, struct flow *f)
 {
@@ -351,7 +351,10 @@ __attribute__((noinline)) int read_segment(struct flow *f, struct segment *s)
 	return 0;
 }
 
-/* Marks the answer to a probe, so that user space knows that it passed this program, as the answers to searches must. */
+/*
+ * Marks the answer to a probe. The mark tells user space that the backend's answers pass through this program, which a
+ * search depends on.
+ */
 INLINE int confirm_probe(struct xdp_md *ctx, __u32 offset)
 {
 	struct { struct udphdr udp; struct gue gue; } *at = header_at(ctx, offset - sizeof(at->udp), sizeof(*at));

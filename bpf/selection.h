@@ -14,9 +14,10 @@
 #define ELSEWHERE BACKENDS		/* a pseudo backend number: the service has no backend on that host */
 
 /*
- * Returns the backend in a flow table entry if the backend has one of these flags, and marks the entry as used. The
- * entry may be left over from an earlier connection, and a failed backend cannot deny having that connection. So for
- * such a backend, RECORDED is left out once per tick, which triggers a new search.
+ * Returns the backend in a flow table entry if the backend has one of the given flags, and marks the entry as used.
+ *
+ * The entry may be left over from an earlier connection. A healthy backend would then return the segment, but a failed
+ * backend cannot. So for a failed backend, the result omits RECORDED once per tick, which triggers a new search.
  */
 INLINE __u32 recorded_backend(__u64 key, __u32 service, __u32 timeout, __u32 flags, __u32 now)
 {
@@ -46,8 +47,9 @@ __attribute__((noinline)) __u32 backend_of_session(__u64 hash, __u32 service, __
 }
 
 /*
- * Like recorded_backend, for a TCP connection in a marked ring position. The mark outlasts the position's entries, so
- * every SYN gets here and removes the entry of any earlier connection with the same addresses and ports.
+ * Like recorded_backend, for a TCP connection in a marked ring position. A position stays marked for longer than its
+ * entries stay in the flow table. So while an entry exists, a SYN with the same addresses and ports gets here and
+ * removes it.
  */
 __attribute__((noinline)) __u32 backend_of_connection(__u64 hash, __u32 service, struct place *place, __u32 kind)
 {

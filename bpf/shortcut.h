@@ -188,7 +188,7 @@ INLINE int try_forward(struct xdp_md *ctx, const struct packet *p, __u32 hash, _
 		return NOT_SENT;
 	result = forward == FORWARD_L2 ? send_on_path(ctx, c.at, b, REASON_SERVED) :
 					 send_in_tunnel(ctx, p, hash, b, forward, outer4);
-	count_traffic(number, p->length, p->kind);	/* before the helpers, it would cost 5 % more */
+	count_traffic(number, p->length, p->kind);	/* counting before the helper calls would cost 5 % more */
 	return result;
 }
 

@@ -12,7 +12,7 @@
 
 INLINE struct address address_by_family(int family, __u32 ip4, const __u32 *ip6)
 {
-	/* Else clang merges two loads into one with a computed pointer, which the verifier rejects. */
+	/* Without this barrier, clang merges two loads into one with a computed pointer, which the verifier rejects. */
 	asm volatile("" : "+r"(ip4));
 	if (family == AF_INET)
 		return mapped(ip4);
