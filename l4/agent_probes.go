@@ -66,8 +66,9 @@ func newAgentProbes() (*agentProbes, error) {
 	return &agentProbes{conn: conn.(*net.UDPConn), wake: make(chan struct{}, 1), targets: map[agentTarget]*agentState{}}, nil
 }
 
-// follow replaces the set of targets. A new target starts in the state given by silent. It returns the existing targets
-// whose actual state differs from silent.
+// follow replaces the set of targets with the keys of silent. Each value says whether the caller regards that target as
+// silent, and a new target starts in that state. follow returns the existing targets whose actual state differs from
+// the value.
 func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

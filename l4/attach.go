@@ -131,7 +131,7 @@ func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, k *kernel) (l
 		useful = err == nil && replace(l, info.Program, program) == nil
 	}
 	if !useful {
-		_ = detach(l, path) // without its pin, the kernel detaches it anyway
+		_ = detach(l, path) // if this fails, closing the unpinned link still detaches the program
 		if err := a.refresh(iface); err != nil {
 			return lb.FastpathOff, err.Error()
 		}
@@ -271,9 +271,10 @@ func (a *attacher) attachTCX(iface netlink.Link, program *ebpf.Program) (lacked 
 			a.keepLink(path, l)
 			return false, nil
 		}
-		_ = detach(l, path) // without its pin, the kernel detaches it anyway
+		_ = detach(l, path) // if this fails, closing the unpinned link still detaches the program
 	}
-	a.forget(path) // if only its pin was removed, the link would run beside the new one
+	// This process may still hold a link whose pin was removed. Close it, so that it does not run beside the new link.
+	a.forget(path)
 	l, err := link.AttachTCX(link.TCXOptions{
 		Program: program, Interface: iface.Attrs().Index, Attach: ebpf.AttachTCXIngress,
 		Anchor: link.Head(), // other programs must not see marked frames
@@ -312,7 +313,7 @@ func (a *attacher) attachSocketLookup(program *ebpf.Program) error {
 			a.keepLink(path, l)
 			return nil
 		}
-		_ = detach(l, path) // without its pin, the kernel detaches it anyway
+		_ = detach(l, path) // if this fails, closing the unpinned link still detaches the program
 	}
 	l, err := link.AttachNetNs(int(ns.Fd()), program)
 	if err != nil {

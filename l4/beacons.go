@@ -89,8 +89,8 @@ func (d *Datapath) sendBeacons() {
 	}
 }
 
-// closedPort returns a random UDP port of vip that no service uses, so that a beacon is not forwarded to a backend. If
-// a port above 1023 is taken, it tries a lower one, because a service may cover all the high ports.
+// closedPort returns a random UDP port of vip that no service uses, so that a beacon is not forwarded to a backend. It
+// first tries a port above 1023. If that is taken, it tries a low port, because a service may cover all the high ones.
 func (d *Datapath) closedPort(vip netip.Addr) (netip.AddrPort, bool) {
 	const systemPorts = 1024
 	for _, port := range []uint16{systemPorts + rand.N[uint16](1<<16-systemPorts), 1 + rand.N[uint16](systemPorts-1)} {
@@ -125,7 +125,8 @@ func openBeaconSockets() *beaconSockets {
 	return &beaconSockets{open(unix.AF_INET), open(unix.AF_INET6)}
 }
 
-// send names the interface, so that the kernel ignores the local route of the VIP. A failed send is a lost beacon.
+// send sends one beacon. It specifies the outgoing interface, so that the kernel ignores the VIP's local route. A
+// failed send counts as a lost beacon.
 func (s *beaconSockets) send(token beaconToken, to netip.AddrPort, link int) {
 	if a, port := to.Addr(), int(to.Port()); a.Is4() {
 		_ = unix.Sendmsg(s.v4, token[:], unix.PktInfo4(&unix.Inet4Pktinfo{Ifindex: int32(link)}),

@@ -11,14 +11,15 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// driverDrops counts the frames that drivers drop after XDP (bpf/driver_drops.c). It is not pinned, so it ends with the process.
+// driverDrops counts the frames that drivers drop after XDP (bpf/driver_drops.c). Its programs are not pinned, so the
+// counting ends with the process.
 type driverDrops struct {
 	objects *ebpf.Collection
 	links   []link.Link
 }
 
-// CountDriverDrops adds the frames that drivers drop after XDP to Samples, until Close. Call it once. It does nothing without
-// the XDP program, and fails on a kernel without tracepoints.
+// CountDriverDrops starts counting the frames that drivers drop after XDP. Samples includes the counts until Close.
+// Call CountDriverDrops only once. It does nothing without the XDP program, and fails on a kernel without tracepoints.
 func (d *Datapath) CountDriverDrops() error {
 	if d.kernel == nil || d.kernel.SteerPacket == nil {
 		return nil

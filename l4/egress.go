@@ -25,7 +25,8 @@ func (p *placement) egress(l netlink.Link) uint16 {
 	case !p.redirectable(l):
 		return bpf.PeerByKernel
 	case l.Type() == "device":
-		return bpf.PeerBounce // a veth accepts XDP_TX only if its other end runs XDP, and a bond's frames arrive at its ports
+		// A veth accepts XDP_TX only if its other end runs XDP, and a bond's frames arrive at its ports.
+		return bpf.PeerBounce
 	}
 	return 0
 }

@@ -94,7 +94,7 @@ func (e *Explanation) explainService(d *Datapath, s *sandbox, f bpf.Flow) (isNAT
 		err = errors.Join(err, failed, unread)
 		return b
 	}
-	open, first := backendOf(tcpACK), backendOf(tcpSYN) // in this order, because a SYN removes an entry of the flow table
+	open, first := backendOf(tcpACK), backendOf(tcpSYN) // ACK first, because a SYN removes the flow table entry
 	if first.service != 0 {
 		e.Backend, e.BackendPort = first.address.Addr(), first.port
 	}

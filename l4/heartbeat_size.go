@@ -21,8 +21,8 @@ const (
 	// narrowAfter is how many padded heartbeats in a row must be lost, while small ones are answered, before the MTU is
 	// lowered.
 	narrowAfter = 6
-	// searchAfter is how many must be lost before smaller sizes are tried too. A congested link also loses a few, and
-	// sending six more large packets after every loss would make the congestion worse.
+	// searchAfter is how many padded heartbeats must be lost before smaller sizes are tried too. It is above 1 because
+	// a congested link also loses a few, and trying all six plateaus after every loss would make the congestion worse.
 	searchAfter = 4
 )
 
@@ -34,7 +34,8 @@ var plateaus = [...]int{1592, 1560, 1500, 1450, 1400, 1280}
 type pathSize struct {
 	full   int // size of the largest tunnel packet, or 0 if unknown
 	missed int // consecutive full-size heartbeats without a reply
-	// passes counts, for each plateau, for how many more attempts its last reply remains valid.
+	// passes holds a countdown for each plateau: the number of further attempts during which its last reply still
+	// counts.
 	passes [len(plateaus)]int
 }
 

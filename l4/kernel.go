@@ -29,9 +29,10 @@ type kernel struct {
 }
 
 // steerPacket returns the XDP program for a mode. The variant for generic mode does not declare support for
-// multi-buffer frames, so the kernel linearises them instead. This avoids a problem in Linux 6.12, which copies a frame
-// for a multi-buffer program without the length of its Ethernet header. The tc programs then misread the frame, and NAT
-// services reject all connections.
+// multi-buffer frames, so the kernel linearises them instead.
+//
+// This avoids a problem in Linux 6.12. When that kernel copies a frame for a multi-buffer program, it loses the length
+// of the Ethernet header. The tc programs then misread the frame, and NAT services reject all connections.
 func (k *kernel) steerPacket(mode lb.FastpathMode) (*ebpf.Program, error) {
 	if mode != lb.FastpathGeneric || k.SteerPacket == nil {
 		return k.SteerPacket, nil
@@ -265,8 +266,8 @@ func putMap(m *ebpf.Map, w write) error {
 	return nil
 }
 
-// putQUICNode writes an entry of quic_nodes and its copy. After each step, a copy is absent or equal
-// to its entry.
+// putQUICNode writes an entry of quic_nodes and its copy in quic_copies. The writes are ordered so that the copy is
+// always either absent or equal to the entry.
 func (k *kernel) putQUICNode(w write) error {
 	number := w.key.(uint32)
 	peer, _ := w.value.(uint32)

@@ -18,8 +18,8 @@ type serviceRing struct {
 	words
 }
 
-// derivedServiceFlags follow from the state of paths and agents. plannedBackendFlags are the only backend flags that
-// come from a Steering.
+// derivedServiceFlags are the service flags that are computed from the state of paths and agents. plannedBackendFlags
+// are the only backend flags that come from a Steering.
 const (
 	derivedServiceFlags = bpf.ServiceTracks | bpf.ServiceShared
 	plannedBackendFlags = bpf.BackendKeeps | bpf.BackendTakes

@@ -250,7 +250,7 @@ func (d *Datapath) load() (why string) {
 	if err == nil {
 		err = d.migration.begin(k)
 	}
-	if err == nil && (adopted || d.migration != nil) { // new maps are empty, and the read takes a system call per slot
+	if err == nil && (adopted || d.migration != nil) { // skip new maps: they are empty, and reading costs a system call per slot
 		d.applied, err = k.read()
 	}
 	if err == nil {
@@ -275,9 +275,9 @@ func (d *Datapath) load() (why string) {
 // missingPrivilege returns what this process needs in order to load the fast path, or "" if it lacks nothing. It tries to
 // create a map of a type that requires CAP_BPF.
 //
-// It bypasses the BPF library for two reasons. The library blames a denial on the limit of locked memory. And it takes a
-// denied probe for a missing feature of the kernel, which it then never uses again in this process
-// (findings/ebpf-remembers-a-denied-probe.sh).
+// It bypasses the BPF library for two reasons. First, the library blames a permission error on the limit of locked
+// memory. Second, if a feature probe is denied, the library concludes that the kernel lacks the feature, and never uses
+// that feature again in this process (findings/ebpf-remembers-a-denied-probe.sh).
 func missingPrivilege() string {
 	attr := struct{ mapType, keySize, valueSize, maxEntries uint32 }{unix.BPF_MAP_TYPE_LRU_HASH, 4, 4, 1}
 	fd, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_MAP_CREATE, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr))
@@ -310,7 +310,7 @@ func (d *Datapath) migrate() {
 	d.options.Log.Info("migrated the datapath to a new map layout", "from", d.migration.from.dir, "to", d.attach.pins.dir)
 	d.migration = nil
 	d.attachAll()
-	d.refreshNextHops() // they depend on the attachments
+	d.refreshNextHops() // next hops depend on where the programs are attached
 }
 
 // disable reports that the fast path is off on every interface, and why.
@@ -405,7 +405,7 @@ func (d *Datapath) Apply(s steering.Steering) error {
 		beginTransition(&want.node, monotonic())
 	}
 	if len(want.routes) > 0 {
-		_ = d.reconcileSysctls(true) // before the kernel has a VIP to reply for; reconcileHost reports errors
+		_ = d.reconcileSysctls(true) // must precede the VIP routes; reconcileHost reports errors
 	}
 	sockets, err := socketsByCookie(s.Binds)
 	if err != nil {

@@ -37,16 +37,19 @@ const (
 	// After deadAfter heartbeats (14 s) without a reply or a beacon, the peer is dead.
 	deadAfter = 28
 
-	// maxHeld limits for how many consecutive heartbeats this node suppresses TCP resets on account of a live peer. It
-	// amounts to 15 minutes, after which Linux gives up on a connection anyway (tcp_retries2).
+	// maxHeld limits for how many consecutive heartbeats this node suppresses TCP resets because a peer may be alive.
+	// At two heartbeats per second that is 15 minutes, after which Linux gives up on a connection anyway
+	// (tcp_retries2).
 	maxHeld = 1800
 )
 
-// A congested link delays and drops heartbeats, and repeating them would make it worse. So each path has a congestion
-// score, its strain, which late replies raise and prompt replies lower. Strain gives the peer slack: the node waits
-// that many heartbeats before it repeats a request, and tolerates more losses before it declares the peer down. For
-// example, with a slack of 2 a peer is down after 9 missed heartbeats instead of 3. A power failure causes no late
-// replies and therefore no slack, so it is still detected quickly.
+// A congested link delays and drops heartbeats, and repeating them would make the congestion worse. So each path has a
+// congestion score, called strain. Late replies raise it, and prompt replies lower it.
+//
+// The strain determines the peer's slack, a number of heartbeats. The node waits that long before it repeats a request.
+// It also tolerates missesPerSlack more losses for each unit of slack. For example, with a slack of 2 a peer is down
+// after 3 + 2 * 3 = 9 missed heartbeats. A power failure causes no late replies and therefore no slack, so it is still
+// detected quickly.
 const (
 	maxSlack        = 6
 	repeatsPerSlack = 5 // added to overdueAfter
@@ -72,8 +75,8 @@ type prober struct {
 	tags  []uint32 // requests carry the first one, replies may carry any
 	view  uint16
 
-	// strain is the combined strain of all paths. It rises before any single path's does if this node's own link is
-	// congested.
+	// strain is the combined strain of all paths. If this node's own link is congested, it rises sooner than the strain
+	// of any single path.
 	strain  int
 	members []steering.Member // members of the current epoch
 	// earlier maps this node's earlier views to their members. It goes back to the last change that did more than
@@ -196,9 +199,9 @@ func without(members, others []steering.Member) []steering.Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m steering.Member) bool { return slices.Contains(others, m) })
 }
 
-// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and the only changes that it has missed since are
-// removals of dead members. A removal moves only the dead member's rows, so the two nodes still agree about every other
-// row. Neither then needs to suppress resets, which the clients of the dead members are waiting for.
+// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and has since missed no change except removals of
+// dead members. A removal moves only the dead member's rows, so the two nodes still agree about every other row.
+// Neither node then needs to suppress TCP resets. That helps the dead members' clients, which are waiting for a reset.
 func (p *prober) lacksOnlyDeaths(l *liveness) bool {
 	theirs, known := p.earlier[l.view]
 	if !known || l.view == p.view || l.heartbeat.Supervised || p.awaits {

@@ -89,8 +89,8 @@ type migration struct {
 	moved bool // an earlier attempt has moved some links
 }
 
-// otherLayouts finds the pins of other layouts. Those without links are remains of an
-// interrupted migration.
+// otherLayouts finds the pin directories of other layouts. A directory without links is idle: an interrupted migration
+// left it behind.
 func (p pins) otherLayouts() (inUse, idle []pins) {
 	dirs, _ := filepath.Glob(filepath.Join(filepath.Dir(p.dir), "v[0-9]*"))
 	for _, dir := range dirs {
@@ -252,8 +252,8 @@ func (c *counts) UnmarshalBinary(b []byte) error {
 	return nil
 }
 
-// moveLinks moves the links of the old layout to the programs and pins of this one. The
-// next call repeats what fails; packets flow in either case.
+// moveLinks moves the links of the old layout to the programs and pins of this one. If a move fails, the next call
+// repeats it. Packets keep flowing whether or not a link has moved.
 func (m *migration) moveLinks(to pins, program func(pin string, l link.Link) (*ebpf.Program, error)) error {
 	paths, _ := filepath.Glob(filepath.Join(m.from.dir, "link_*"))
 	var errs []error

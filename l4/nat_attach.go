@@ -13,9 +13,9 @@ import (
 
 const natPriority = 6080 // tc filter priority; other software commonly uses 1 and 49152
 
-// attachNAT attaches the program to the interfaces that receive packets of clients, and to those
-// with the indexes in toBackends. An interface keeps it when the route to a backend moves, because
-// replies may still arrive there. It returns an error for each interface that fails.
+// attachNAT attaches the program to the interfaces that receive client packets, and to the interfaces whose indexes are
+// in toBackends. The program stays on an interface when the route to a backend moves away, because replies may still
+// arrive there. attachNAT returns an error for each interface that fails.
 func (d *Datapath) attachNAT(toBackends map[int]bool) (errs []error) {
 	network, program := d.network, d.nat.Translate
 	info, err := program.Info()

@@ -176,8 +176,8 @@ func (t *flowTable) sweep() {
 		})
 		if c.err == nil && reservations != c.flows {
 			c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
-				// A reservation expires only after its flow has begun, so the first pass must have seen any flow that
-				// uses it.
+				// A reservation expires only after its flow has begun. So if a flow uses an expired reservation, the
+				// first pass has already seen that flow.
 				if _, used := reserved[*key]; key.Reply && !used && e.Expires <= now {
 					t.removeUnchanged(key, e)
 				}

@@ -37,7 +37,7 @@ type Unanswered struct {
 const (
 	lookupEvery = time.Minute
 	lookupTime  = 5 * time.Second
-	maxLookups  = 256 // in one round; enough to report the problem, because all VIPs of a subnet fail for the same reason
+	maxLookups  = 256 // per round; a sample suffices, because all VIPs of a subnet fail for the same reason
 )
 
 // NewNeighbourCheck opens netlink in the network namespace of the caller. Each round calls vips

@@ -19,7 +19,7 @@ const (
 	nextHopTTL   = 30 * time.Second // how long the programs may use a next hop without a refresh
 	refreshEvery = 5 * time.Second
 	retryEvery   = 100 * time.Millisecond // while the MAC address of a new peer is unknown
-	maxRetries   = 20                     // after these, the next attempt is the next refresh
+	maxRetries   = 20                     // further attempts wait for the regular refresh
 	maxMTU       = 65535
 	reachability = unix.NUD_REACHABLE | unix.NUD_STALE | unix.NUD_DELAY | unix.NUD_PROBE | unix.NUD_PERMANENT
 )

@@ -76,8 +76,8 @@ func (d *Datapath) reconcileOffloads() error {
 	return hidden
 }
 
-// cardsBelowGenericXDP returns the lowest interfaces at or below the generic programs. If the real card is in
-// another namespace, that is its VLAN or macvlan.
+// cardsBelowGenericXDP returns the lowest interfaces at or below the generic programs. If the real card is in another
+// namespace, the lowest interface is a VLAN or macvlan of that card.
 func (d *Datapath) cardsBelowGenericXDP() (cards []netlink.Link) {
 	forwards := d.options.Clustered
 	for _, s := range d.steering.Services {

@@ -26,8 +26,9 @@ type pathProbe struct {
 const (
 	tcpSYN, tcpRST, tcpACK = 0x02, 0x04, 0x10
 
-	// probeTTL lets a backend forward the probe to a container. A backend that lacks the VIP routes
-	// it back to a node, where it expires before another backend can reply.
+	// probeTTL allows one forwarding step, so that a backend can pass the probe to a container. A backend that lacks
+	// the VIP routes the probe back to a node instead. The TTL expires there, before the probe can reach another
+	// backend.
 	probeTTL = 2
 	outerTTL = 64
 

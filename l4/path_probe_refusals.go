@@ -24,7 +24,7 @@ type refusals struct {
 	swept time.Time
 }
 
-// holds reports whether the port of a path is closed and must wait for its turn.
+// holds reports whether the path's port is known to be closed, and its turn to be probed has not come yet.
 func (r *refusals) holds(path steering.BackendPath, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

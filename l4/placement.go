@@ -37,7 +37,7 @@ func (d *Datapath) place() {
 			candidates[trunk.Attrs().Index] = true
 		}
 	}
-	d.placed.note(d.attach.detachOthers("xdp", candidates)) // the kernel attaches no program below another one
+	d.placed.note(d.attach.detachOthers("xdp", candidates)) // first, because the kernel attaches no XDP program below another one
 	reports := map[string]InterfaceReport{}
 	for _, in := range slices.SortedStableFunc(slices.Values(inlets), d.lowestFirst) {
 		mode, why := d.placeAt(in)
@@ -45,7 +45,8 @@ func (d *Datapath) place() {
 	}
 	d.report.Interfaces = nil
 	for _, in := range inlets {
-		if !in.toBackends || d.placed.modes[in.link.Attrs().Index] != "" { // services work without it
+		// Services work without XDP on an interface that only leads to backends.
+		if !in.toBackends || d.placed.modes[in.link.Attrs().Index] != "" {
 			d.report.Interfaces = append(d.report.Interfaces, reports[in.name])
 		}
 	}
@@ -134,8 +135,8 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 }
 
 // trunkOf returns the card or bond on which a native program can steer a VLAN's packets, or nil. A program there sees
-// all VLANs, so none of them may lead to other hosts or to another VRF. For the same reason, the program is never moved
-// down to the ports of a bridge or to the parent of a macvlan.
+// the packets of all VLANs, so the card qualifies only if none of its VLANs leads to other hosts or to another VRF. For
+// the same reason, the program is never moved down to the ports of a bridge or to the parent of a macvlan.
 func trunkOf(h *netdev.Host, vlan netlink.Link) netlink.Link {
 	parent := h.Parent(vlan)
 	if vlan.Type() != "vlan" || parent == nil || h.Master(parent) != nil ||
@@ -157,7 +158,7 @@ func unfit(h *netdev.Host, l netlink.Link) string {
 		return "find the interface: it does not exist"
 	case l.Type() == "vrf":
 		return "XDP sees no packets on a VRF; name the interfaces in it"
-	case l.Type() == "bond" && len(h.Lowers(l)) == 0: // with a native program it would reject cards without XDP
+	case l.Type() == "bond" && len(h.Lowers(l)) == 0: // an empty bond with a native program would reject new ports that lack XDP
 		return "the bond " + l.Attrs().Name + " has no port yet"
 	case !netdev.IsEthernet(l) && l.Attrs().EncapType != "loopback":
 		return fmt.Sprintf("the program reads Ethernet frames, which this %s interface lacks; use an Ethernet interface", l.Type())

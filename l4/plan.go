@@ -239,7 +239,9 @@ func (p *planner) number(members []steering.Member, self string, have tables, wa
 	local := make([]uint16, len(members))
 	for i, m := range members {
 		if m.Name == self || p.address.IsValid() && m.Address.Unmap() == p.address {
-			local[i] = bpf.Self // a member with the address of this node cannot be distinguished from it; addressProblems reports it
+			// A member with this node's address cannot be distinguished from this node. addressProblems reports the
+			// conflict.
+			local[i] = bpf.Self
 			continue
 		}
 		if p.otherVersion(m) {

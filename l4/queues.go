@@ -45,7 +45,7 @@ func (d *Datapath) reconcileHashes() (notes []string) {
 			continue
 		}
 		for _, flow := range []string{"udp4", "udp6"} {
-			if _, err := netdev.HashesPorts(name, flow); err == nil { // otherwise the driver does not show its hash
+			if _, err := netdev.HashesPorts(name, flow); err == nil { // an error means that the driver does not show its hash
 				want[name+" "+flow] = []string{hashOfPorts}
 			}
 		}

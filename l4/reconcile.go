@@ -59,7 +59,7 @@ func (u upkeep) restore() error {
 
 // runReconcile reconciles until Close.
 func (d *Datapath) runReconcile() {
-	runtime.LockOSThread() // the thread's network namespace decides which interface a number means
+	runtime.LockOSThread() // interface indexes are relative to the thread's network namespace
 	defer runtime.UnlockOSThread()
 	if currentNamespace() != d.upkeep.namespace {
 		return // in tests, one process has several namespaces

@@ -12,9 +12,9 @@ import (
 // maxChain is how many owners a row has: the current one and two previous ones.
 const maxChain = 3
 
-// Owners returns for each row the index of the member that takes new connections, or -1. It
-// is weighted rendezvous hashing: a member that leaves moves only its own rows, and gets
-// exactly these back. It uses only integers, so every machine computes the same result.
+// Owners returns, for each row, the index of the member that takes new connections, or -1. It uses weighted rendezvous
+// hashing. When a member leaves, only its own rows move, and it gets exactly those rows back when it returns. The
+// computation uses only integers, so every machine gets the same result.
 func Owners(members []steering.Member) []int16 {
 	keys, log := keysOf(members), logs()
 	owners := make([]int16, steering.Rows)
@@ -124,8 +124,8 @@ var noChain = chain{-1, -1, -1}
 // the returned members, which list each name once, as it appears in its newest epoch.
 //
 // Members in gone are never previous owners, because their sockets no longer exist. A host that has rebooted since it
-// owned a row comes last, because its only connections there came from nodes that had not yet heard of the reboot. If a
-// row has more previous owners than fit, precedence decides which stay.
+// owned a row comes last in the chain. It can only have connections in that row if they were sent by nodes that had not
+// yet heard of the reboot. If a row has more previous owners than fit, the type precedence decides which stay.
 func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) []int16) ([]steering.Member, []chain) {
 	members, present, rebooted := membersOf(epochs, gone)
 	rows := make([]chain, steering.Rows)
@@ -201,12 +201,14 @@ func (c *chain) add(owner int16) bool {
 	return false
 }
 
-// precedence decides which previous owners stay in a full chain. A member of the current epoch can do without its
-// entry, because it can announce its connections as pinned flows. A node that was removed but is not gone has lost its
-// supervisor and cannot do that, so it takes precedence. Among such nodes, the winner of the rendezvous hash stays: it
-// owned the row while they were all members, whereas the others owned it only briefly between two removals.
+// precedence decides which previous owners stay in a full chain.
 //
-// It depends on the epochs alone, so the nodes agree without clocks.
+// A member of the current epoch can do without its entry, because it can announce its connections as pinned flows. A
+// node that was removed but is not gone has lost its supervisor and cannot announce anything, so that node takes
+// precedence. Among several such nodes, the winner of the rendezvous hash stays. It owned the row while they were all
+// members, whereas the others owned the row only briefly between two removals.
+//
+// The decision depends on the epochs alone, so the nodes agree without clocks.
 type precedence struct {
 	members []steering.Member
 	keys    []uint64

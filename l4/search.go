@@ -45,7 +45,7 @@ func (d *Datapath) startSearches() {
 	}
 	if before := len(d.searches.links); len(d.searchInterfaces()) != before {
 		d.reconcileAttachments()
-		d.refreshNextHops() // they depend on the attachments
+		d.refreshNextHops() // next hops depend on where the programs are attached
 	}
 	if d.searches.probes == nil {
 		p, err := newAgentProbes()

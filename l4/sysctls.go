@@ -46,8 +46,10 @@ func (d *Datapath) reconcileSysctls(hasVIPs bool) error {
 }
 
 // silenceARP stops the kernel from answering ARP for VIPs and from using them in its own ARP requests, because every
-// node has the same VIPs. By default, the kernel answers on every interface for every local address. It applies the
-// higher of an interface's setting and the setting for "all", so setting "all" also covers other and future interfaces.
+// node has the same VIPs. By default, the kernel answers on every interface for every local address.
+//
+// The kernel uses an interface's own setting or the setting for "all", whichever is higher. So changing "all" also
+// covers other and future interfaces.
 func (d *Datapath) silenceARP(want map[string][]string) {
 	names := []string{"all"}
 	for _, l := range withTops(d.host, slices.Concat(d.options.Interfaces, d.options.Announce)) {

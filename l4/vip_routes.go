@@ -138,7 +138,7 @@ func (v *vipRoutes) list(h *netdev.Host) (map[vipRoute]bool, error) {
 				filter := &netlink.Route{Table: table, Protocol: routeProtocol}
 				return v.network.RouteListFiltered(family, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
 			})
-			if ignoring(unix.ENOENT, err) != nil { // a table exists from its first route on
+			if ignoring(unix.ENOENT, err) != nil { // a table does not exist until it has a route
 				return nil, fmt.Errorf("list the local routes: %w", err)
 			}
 			for _, r := range routes {
