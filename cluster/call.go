@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// A call transfers state from one node to another if it is too large for a gossip record. The request and the reply
+// A call transfers state that is too large for a gossip record from one node to another. The request and the reply
 // travel over memberlist's TCP streams, so the cluster key encrypts and authenticates them.
 const (
 	callTimeout    = 10 * time.Second

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Suppose that a host is reinstalled before its peers notice that it was down. It then answers their probes, so its old
-// identity would seem alive for ever and block the new one. Therefore, if a peer sees a new key for a live name at the
-// same address, it sends challenges to that address. If the owner of the pinned key is still there, it replies with
-// fresh metadata, which no other node can sign.
+// Suppose that a host is reinstalled before its peers notice that it was down. The new installation answers their
+// probes, so the old identity would seem alive for ever and block the new one. To prevent this, a peer that sees a new
+// key for a live name at the same address sends challenges to that address. If the owner of the pinned key is still
+// there, it replies with fresh metadata, which no other node can sign.
 
 // maxChallenges is the number of unanswered challenges after which a name is free. One is sent with each periodic
 // digest.

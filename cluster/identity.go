@@ -43,8 +43,8 @@ type pin struct {
 	Key []byte `json:"key"`
 	// Seq is the highest number received in signed metadata. Lower ones are replays.
 	Seq uint64 `json:"-"`
-	// Member is set unless that node has left the cluster. Missed is when this node first started without having heard
-	// from it since. Roster uses both.
+	// Member is true unless the pinned node has left the cluster. Missed is the time of this node's first start after
+	// it last heard from the pinned node. Roster uses both fields.
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
 	Life   uint64    `json:"life,omitempty"` // how often that node had started when it was last heard from
@@ -252,8 +252,9 @@ func (c *Cluster) freeFor(name string) time.Duration {
 // withoutForged filters out epochs with which one member could redirect another member's flows. Those are new epochs that
 // list a live member at an address other than the one in its signed metadata.
 //
-// Any member may change another's weight, or add or remove it, because that member corrects its own entry with the next
-// epoch. For the same reason, this node does not check its own entry: it accepts the epoch and then replaces it.
+// A member may change another member's weight, or add or remove that member. This is safe because the affected member
+// corrects its own entry with the next epoch. For the same reason, this node does not check its own entry: it accepts
+// the epoch and then creates a corrected one.
 func (c *Cluster) withoutForged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -35,10 +35,10 @@ type evidence struct {
 	probed    bool               // this node has sent it heartbeats while it was a member
 	beating   bool               // the heartbeats of the last round succeeded
 	heartbeat steering.Heartbeat // what the heartbeats of the last round showed
-	// excused is set if the peer's supervisor has been heard from since the heartbeats failed. That supervisor can
-	// withdraw its node by itself.
+	// excused is set if the peer's supervisor has been heard from since the heartbeats failed. This node then need not
+	// remove the peer, because a running supervisor can withdraw its own node.
 	excused    bool
-	unattended bool // it was unresponsive at its last good heartbeat
+	unattended bool // the peer was unresponsive at its last good heartbeat
 	doubts     int  // rounds since the last good heartbeat or objection
 	isolated   int  // rounds in a row in which its supervisor ran, but did not answer gossip
 }
@@ -46,8 +46,9 @@ type evidence struct {
 // lost reports whether the heartbeats show that the peer is dead. If the peer's kernel still replies, the host may only
 // be short of CPU time, so memberlist must agree.
 //
-// Two cases need the longer wait of stalledAfter. If memberlist had given the peer up before its event loops stopped,
-// its agreement proves nothing. And a peer that has never replied may simply not have learnt of this node yet.
+// Two cases have weaker evidence, and so wait for stalledAfter rounds:
+//   - memberlist had given the peer up before the peer's event loops stopped, so memberlist's agreement proves nothing.
+//   - The peer has never replied, so it may simply not have learnt of this node yet.
 func (e evidence) lost() bool {
 	if (!e.watched || e.unattended && !e.heartbeat.Silent) && e.doubts < stalledAfter {
 		return false
@@ -88,8 +89,8 @@ func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 	return e
 }
 
-// afterObjection resets the count of doubts. If the objection came from the peer itself, this node does not doubt it
-// again until its heartbeats have returned or memberlist has given it up.
+// afterObjection resets the count of doubts. If the objection came from the peer itself, this node stops doubting the
+// peer. Doubts can resume after the peer's heartbeats have returned, or after memberlist has given the peer up.
 func (e evidence) afterObjection(byPeer bool) evidence {
 	e.doubts = 0
 	if byPeer {
@@ -98,8 +99,8 @@ func (e evidence) afterObjection(byPeer bool) evidence {
 	return e
 }
 
-// afterReport records the peer's state according to memberlist. A peer that comes alive there has sent a message
-// itself, which counts as its objection.
+// afterReport records the peer's state according to memberlist. If that state changes to alive, the peer must have sent
+// a message itself, and the message counts as an objection by the peer.
 func (e evidence) afterReport(state api.PeerState) evidence {
 	if state == api.PeerAlive && e.reported != api.PeerAlive {
 		e = e.afterObjection(true)
@@ -108,9 +109,9 @@ func (e evidence) afterReport(state api.PeerState) evidence {
 	return e
 }
 
-// doubted reports whether to send a doubt about the peer in this round. A peer that seems isolated is also asked, for
-// some seconds, because a full link can keep memberlist from reaching it too. The doubts stop when memberlist agrees
-// that the peer is dead.
+// doubted reports whether to send a doubt about the peer in this round. For some seconds, doubts are also sent about a
+// peer that seems isolated, because the real cause may be a full link that keeps memberlist from reaching the peer. The
+// doubts stop when memberlist agrees that the peer is dead.
 func (e evidence) doubted() bool {
 	return (e.doubts > 0 || e.isolated > isolatedAfter/2 && !e.isIsolated()) && (e.reported == api.PeerAlive || e.verdict().Serves())
 }

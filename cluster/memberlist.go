@@ -24,11 +24,13 @@ type timing struct {
 	probe, probeTimeout, gossip, pushPull, stream, redial, reclaim time.Duration
 }
 
-// production is the timing outside tests. Among three nodes it detects a dead supervisor within about 2 s: up to three
-// intervals pass until the next probe, the probe fails after one more, and the suspect then gets three to refute the
-// suspicion. Unless a second node confirms the suspicion, the suspect gets six times as long, so that a slow node
-// cannot declare healthy ones dead. The probe timeout is less than half the interval, which leaves time for indirect
-// probes through other peers.
+// production is the timing outside tests. Among three nodes, it detects a dead supervisor within seven probe intervals,
+// or about 2 s: up to three until the next probe, one until that probe fails, and three in which the suspect may refute
+// the suspicion.
+//
+// If no second node confirms the suspicion, the suspect gets six times as long to refute it, so that a slow node cannot
+// declare healthy nodes dead. The probe timeout is less than half the interval, which leaves time for indirect probes
+// through other peers.
 var production = timing{
 	suspicion: 3, probe: 250 * time.Millisecond, probeTimeout: 100 * time.Millisecond,
 	gossip: 100 * time.Millisecond, pushPull: 10 * time.Second,
@@ -189,7 +191,7 @@ func (g *gossiper) sayGoodBye(ctx context.Context, letters []outboundMessage) er
 			_ = g.deliver(l) // it logs the error
 		}
 	}
-	if err := g.sendMetadata(); err != nil { // with it, peers record that the node left instead of that it died
+	if err := g.sendMetadata(); err != nil { // the metadata tells peers that this node left rather than died
 		return err
 	}
 	return g.list.Leave(2 * time.Second)

@@ -14,10 +14,10 @@ import (
 // member may have left while this node was down, or be lost for good.
 const missedFor = 24 * time.Hour
 
-// Roster returns the nodes that may be serving traffic, sorted by name. These are the Peers, plus the members that only
-// an earlier process on this node has met. The latter count as alive until the first contact with the seeds, and as
-// dead afterwards. Without them, a node that restarts during a partition would mistake its own side for the whole
-// cluster.
+// Roster returns the nodes that may be serving traffic, sorted by name. These are the Peers, plus the remembered
+// members, which only an earlier process on this node has met. Remembered members count as alive until the first
+// contact with the seeds, and as dead afterwards. If they were left out, a node that restarts during a partition would
+// mistake its own side for the whole cluster.
 func (c *Cluster) Roster() []api.Peer {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -17,9 +17,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// saved is the content of the state file. The epochs are saved because nodes that restart together would otherwise lose
-// the epochs that their connections depend on. The peers are saved because a new supervisor would otherwise tell its
-// workers that they are alone, and they would stop invalidating the other nodes' caches.
+// saved is the content of the state file. Without saved epochs, nodes that restart together would lose the epochs that
+// their connections depend on. Without saved peers, a new supervisor would tell its workers that there are no other
+// nodes, and the workers would stop invalidating those nodes' caches.
 type saved struct {
 	Cluster string `json:"cluster"`
 	list
@@ -103,7 +103,7 @@ func (c *Cluster) restoreRecords(records []string) {
 	}
 }
 
-// reportUnmet reports the saved peers that the first dials did not reach as dead. memberlist cannot do this, because it
+// reportUnmet marks saved peers as dead if the first dials did not reach them. memberlist cannot do this, because it
 // never reports a node that it has not met.
 func (c *Cluster) reportUnmet() {
 	c.update(func(v *view) {

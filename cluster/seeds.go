@@ -22,9 +22,8 @@ const (
 	resolveTime   = 2 * time.Second
 )
 
-// seeds dials the configured seeds and the members that died until they are part of the
-// cluster again. memberlist forgets dead members after a while, so a long partition would
-// not heal without this.
+// seeds keeps dialling the configured seeds and the dead members until they are part of the cluster again. memberlist
+// forgets dead members after a while, so without these dials a long partition would never heal.
 type seeds struct {
 	cluster *Cluster
 	join    []string

@@ -135,9 +135,9 @@ func (g *gossiper) runMetadata(ctx context.Context) {
 	}
 }
 
-// sendMetadata sends the metadata of this node by gossip, and waits until it was sent. The
-// lock prevents concurrent calls: a second one would replace the queued message of the first,
-// which would return before anything was sent.
+// sendMetadata gossips this node's metadata, and waits until it has been sent. The lock prevents concurrent calls.
+// Without the lock, a second call would replace the first call's queued message, and the first call would return before
+// anything was sent.
 func (g *gossiper) sendMetadata() error {
 	g.metadataMu.Lock()
 	defer g.metadataMu.Unlock()

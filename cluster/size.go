@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// In a small cluster, every change is sent to everyone immediately. In a large cluster, that would make each node do
-// work for every other node after each event. This file holds the rules that avoid this.
+// In a small cluster, every change is sent to everyone immediately. If a large cluster did the same, each event would
+// make every node do work for every other node. This file holds the rules that keep large clusters cheap.
 const (
 	// smallCluster is the number of nodes up to which UDP gossip carries lazy records and changes of the view.
 	smallCluster = 16
@@ -82,9 +82,9 @@ func (v *view) wasMember() bool {
 	})
 }
 
-// hasUnresponsiveMember reports whether the epoch has both live members and a member that gossip cannot reach. The
-// unreachable member would not learn of a new node, and would drop the packets that this node forwards. If that member
-// is in fact dead, the others remove it within seconds.
+// hasUnresponsiveMember reports whether the epoch has both live members and a member that gossip cannot reach. If this
+// node joined then, the unreachable member would not learn of it, and would drop the packets that this node forwards.
+// If that member is in fact dead, the others remove it within seconds.
 func (v *view) hasUnresponsiveMember() bool {
 	members, alive := v.current().Members, 0
 	for _, m := range members {

@@ -210,7 +210,8 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 	return v.withoutDead(v.withPaused(members), now)
 }
 
-// withPaused adds the peers that were removed while their workers stalled, and serve again without a supervisor.
+// withPaused adds back the peers that were removed while their workers stalled, and that are now serving again without
+// a supervisor.
 func (v *view) withPaused(members []steering.Member) []steering.Member {
 	for name, p := range v.peers {
 		if !p.isPaused() || !p.ready {
@@ -293,10 +294,9 @@ func (v *view) forgetOldest() {
 	delete(v.peers, oldest)
 }
 
-// noteAbsent updates absent after a change of the current epoch or of the peers. The removal
-// of a member that dies is due at once, unless mayRefute applies. If a new epoch lists a member that this node considers
-// dead or has never seen, its removal is due after patience, because the creator of the epoch
-// may have newer information.
+// noteAbsent updates absent after a change of the current epoch or of the peers. When a member dies, its removal is due
+// at once, unless mayRefute applies. A new epoch may also list a member that this node considers dead or has never
+// seen. That member gets time to appear (appearWithin), because the epoch's creator may have newer information.
 func (v *view) noteAbsent(now time.Time) {
 	if !v.synced {
 		return // no peer has been contacted yet

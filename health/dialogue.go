@@ -20,8 +20,8 @@ func (t Target) steps() []config.CheckStep {
 	return t.Check.Steps
 }
 
-// probeSteps performs the dialogue of a check. Its result contains neither the data of the check nor
-// the response of the backend: they may be passwords, and all users of the host can read results.
+// probeSteps performs the dialogue of a check. Its result quotes neither the check's data nor the backend's response,
+// because either may contain a password, and all users of the host can read results.
 func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 	detail = "sent"
 	var unread []byte
@@ -46,9 +46,9 @@ func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 	return detail, nil
 }
 
-// readPast reads until the input contains want, and returns the bytes after want. in holds input that was already read.
-// If sent is true, the step has just sent a message, so in is left over from an earlier response and does not prove
-// that the server has answered.
+// readPast reads until the input contains want, and returns the bytes after want. The argument `in` holds input that
+// was already read. If sent is true, the step has just sent a message. The bytes in `in` are then left over from an
+// earlier response, and do not prove that the server has answered.
 func (t Target) readPast(conn io.Reader, in, want []byte, sent bool) (rest []byte, err error) {
 	earlier := 0
 	if sent {

@@ -192,7 +192,7 @@ type target struct {
 
 	passedEarlier bool      // it was up or busy before a restart, or with its previous check
 	refusedAt     time.Time // start of the last probe that found the port closed
-	relievedAt    time.Time // since when it has been silent although others take its traffic, or zero
+	relievedAt    time.Time // when it went silent while other backends took its traffic, or zero
 
 	state   state
 	since   time.Time
@@ -280,7 +280,7 @@ func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target
 	var k key
 	for i := range targets {
 		want := &targets[i]
-		// much faster than key
+		// comparing with the previous check is much faster than computing its key
 		if i == 0 || want.isPath() || targets[i-1].isPath() || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) {
 			k = want.key()
 		}
@@ -473,9 +473,8 @@ func (m *Monitor) queueChange(c Change) {
 	signal(m.hasChanges)
 }
 
-// spread shortens an interval by up to 10 %, so that the probes of many targets do not
-// coincide. A longer interval would break the bound for the detection of a failure, which is
-// fall x interval + timeout.
+// spread shortens an interval by up to 10 %, so that the probes of many targets do not coincide. It never lengthens the
+// interval, because a failure must be detected within fall x interval + timeout.
 func spread(interval time.Duration) time.Duration {
 	return interval - rand.N(max(interval/10, 1))
 }

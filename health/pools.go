@@ -13,8 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// How many backends Recheck probes. One success shows that a pool is reachable, so a few suffice. Confirming that a
-// pool is lost needs all of them to fail.
+// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks of a lost one. A few suffice in
+// the first case, because one success shows that the pool is reachable. A pool is confirmed as lost only if all probes
+// fail.
 const maxRechecks, maxLostRechecks = 3, 32
 
 // Recheck tests a lost pool with about lostProbes probes, started extraEvery apart. If a pool or a link drops 60 % of
@@ -66,9 +67,9 @@ func allFail(targets []*target) bool {
 	return !slices.ContainsFunc(targets, func(t *target) bool { return !t.isLost() })
 }
 
-// isLost reports whether the backend is down in a way that a fault on this node could explain. Any reply, even a 503,
-// shows that the network works. An overloaded backend rejects checks from all nodes at random, so a peer's success
-// would prove nothing about this node.
+// isLost reports whether the backend is down in a way that a fault on this node could explain. That excludes a backend
+// that replies, even with a 503, because any reply shows that the network works. It also excludes an overloaded
+// backend, which rejects checks from all nodes at random, so that a peer's success proves nothing about this node.
 func (t *target) isLost() bool {
 	recent := t.results[:min(len(t.results), max(t.Check.Fall, 1))]
 	return t.state.health == lb.Down && !slices.ContainsFunc(recent, hasReached)

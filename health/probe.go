@@ -221,8 +221,8 @@ func sendHeader(ctx context.Context, conn net.Conn, header []byte) error {
 	return nil
 }
 
-// tlsConfig returns the TLS configuration of a probe. If only the check uses TLS, the pool
-// has no settings to verify the certificate with.
+// tlsConfig returns the TLS configuration of a probe. If the check uses TLS but the pool does not, there are no
+// settings with which to verify the backend's certificate.
 func (t Target) tlsConfig() *tls.Config {
 	config := &tls.Config{InsecureSkipVerify: true}
 	if t.TLS != nil {

@@ -49,7 +49,7 @@ func lacksResource(err error) bool {
 	}
 	switch call.Err {
 	case syscall.EADDRNOTAVAIL:
-		return call.Syscall == "connect" // for bind, the node lacks the source address of the pool
+		return call.Syscall == "connect" // from bind, this error means that the node lacks the pool's source address
 	case syscall.EADDRINUSE, syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM:
 		return true
 	}

@@ -25,8 +25,10 @@ import (
 //
 // A node publishes a summary with a digest of each pool, and lists of the backends that are down or busy. Two nodes
 // compute the same digest if they have the same backends with the same checks. If the digests match, every backend in
-// the pool that the peer does not list is up. With more than 5 nodes, a peer's result counts only if it has the same
-// list of nodes, because that list selects the probers, or if it was a prober under the previous list.
+// the pool that the peer does not list is up.
+//
+// With more than 5 nodes, the list of nodes selects the probers. A peer's result then counts only if the peer has the
+// same list, or was a prober under the previous list.
 const (
 	allProbeLimit     = 5 // nodes
 	probersPerBackend = 3

@@ -44,8 +44,8 @@ func (s state) isContradicted() bool {
 	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
 }
 
-// frozenAfter is how long a busy backend may stay silent, while others take its traffic, before it counts as down. If
-// it were merely overloaded, its queue would be empty by then.
+// frozenAfter is how long a busy backend may stay silent before it counts as down. The time runs only while other
+// backends take its traffic, so a backend that was merely overloaded has emptied its queue by then.
 const frozenAfter = 30 * time.Second
 
 // advance applies the result of a probe to the state of a target. The caller holds mu.
@@ -63,7 +63,9 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 	case r.OK:
 		found = lb.Up
 	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
-		found = lb.Up // otherwise the standby of `balance: first`, which also passes, would replace a working writer
+		// With `balance: first`, the standby passes the check too. Counting this backend as busy would let the standby
+		// replace a working writer.
+		found = lb.Up
 	case r.Refusal == api.WrongRole, isFrozen:
 		fall = 1 // a repetition would add no certainty
 	case t.ByRole && t.state.health == lb.Unknown && !t.passedEarlier:
