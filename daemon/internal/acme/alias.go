@@ -63,8 +63,9 @@ func systemResolvers() (all []string) {
 	return all
 }
 
-// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort, because they
-// would cache that the name does not exist, and a private CA may use the same resolvers.
+// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort. A resolver would
+// cache the answer that the name does not exist, and a private CA that uses the same resolver would then miss the
+// challenge record.
 func (a aliases) targetOf(ctx context.Context, name string) string {
 	var response *dns.Msg
 	if a.primary != "" {

@@ -28,8 +28,9 @@ type heldBucket struct {
 	Hashes []uint64 `json:"hashes"`
 }
 
-// recordsReply carries the records that the caller lacks, for the first Buckets buckets of a request. It never splits a
-// bucket, because an order that arrived without its certificate would look due.
+// recordsReply carries the records that the caller lacks. It may cover only the first buckets of the request, and
+// Buckets says how many. It never splits a bucket, because an order that arrived without its certificate would look
+// due.
 type recordsReply struct {
 	Buckets int      `json:"buckets"`
 	Records []Record `json:"records"`

@@ -472,8 +472,8 @@ func (m *Manager) needs(id string, o *order, directory string, now time.Time) bo
 	return o.Requested || m.storage.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
 }
 
-// inherited is how many nodes in a row may immediately continue an order whose node has died. It is limited because the
-// order itself might have caused the crash.
+// inherited limits how often in a row an order may be continued at once after the node working on it has died. The
+// limit is needed because the order itself might be causing the crashes.
 const inherited = 2
 
 // inherits reports whether this node may continue an order at once, because the node working on it has died.

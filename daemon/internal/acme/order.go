@@ -141,7 +141,8 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		t.state.URL, t.state.Rejected, t.state.Next = "", before.Rejected, m.now().UTC()
 	default:
 		wait := t.fail(err)
-		defer m.failed(names, err, t.state.Advice, wait) // after the save, which would otherwise overwrite a reaction to the event
+		// Deferred until after the save, which could overwrite a change made in reaction to the event.
+		defer m.failed(names, err, t.state.Advice, wait)
 	}
 	if err := t.save(); err != nil {
 		m.opts.Log.Error("save the state of an order", "err", err)

@@ -124,8 +124,8 @@ func (r *replicas) exchange(ctx context.Context) error {
 // state.
 const membersTimeout = 30 * time.Second
 
-// activationTime is how long a node that gets its first listeners waits for passive peers, which may just have got
-// listeners too.
+// activationTime is how long a node waits for its passive peers after it gets its first listeners. Those peers may have
+// just got listeners too.
 const activationTime = 5 * time.Second
 
 // membersKnown reports whether every live peer has published its state, and this node has fetched their records.

@@ -27,9 +27,9 @@ func pause(failures int) time.Duration {
 // minPause is the shortest pause that renewalPause returns, just before a certificate expires.
 const minPause = 5 * time.Second
 
-// renewalPause is like pause, for a certificate that expires in left. It waits at most half of the remaining time, so
-// that a CA that recovers before the expiry gets another request. After the expiry left is negative, and the pauses
-// grow again from the shortest.
+// renewalPause is like pause, for a certificate that is about to expire. The argument `left` is the time until the
+// expiry. The pause is at most half of that time, so that a CA that recovers before the expiry gets another request.
+// Once the certificate has expired, `left` is negative, and the pauses grow again from the shortest.
 func renewalPause(failures int, left time.Duration) time.Duration {
 	if left <= 0 {
 		return min(pause(failures), max(-left, pause(1)))
@@ -65,8 +65,8 @@ const (
 	checkMost  = 24 * time.Hour
 )
 
-// needsCheck reports whether to ask the CA for the renewal time again. A check that is further away than any interval
-// means that the clock is wrong, so it is due too, and the response corrects the clock.
+// needsCheck reports whether to ask the CA for the renewal time again. If the next check is further away than the
+// longest interval, the clock must be wrong. The check then counts as due, and the CA's response corrects the clock.
 func (c *certificate) needsCheck(now time.Time) bool {
 	return !c.Check.IsZero() && (!now.Before(c.Check) || c.Check.Sub(now) > checkMost+skewFrom)
 }
@@ -122,7 +122,7 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 	before := issued.Window
 	issued.follow(suggestion, m.now())
 	if issued.Window == before {
-		m.storage.delayCheck(certificateKind+id, issued.Check) // only in memory, or 100 000 certificates would write five records a second
+		m.storage.delayCheck(certificateKind+id, issued.Check) // not saved: 100 000 certificates would cause five writes a second
 		return
 	}
 	if err := m.storage.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {

@@ -234,7 +234,7 @@ func (s *Storage) delayCheck(name string, until time.Time) {
 	}
 }
 
-// save stores v as a new version of a record. Its rank is one above the old version's, or least if that is higher.
+// save stores v as a new version of a record. Its rank is one above the old version's, with `least` as the minimum.
 func (s *Storage) save(name string, least uint64, expires time.Time, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {

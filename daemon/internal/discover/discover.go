@@ -96,7 +96,7 @@ const (
 const (
 	dnsEvery    = 9 * time.Second  // maximum time between lookups
 	refreshRest = time.Second      // minimum time between lookups that Refresh triggers
-	goneAfter   = 30 * time.Second // how long a name must keep having no address to count as gone, like HAProxy's "hold nx"
+	goneAfter   = 30 * time.Second // a name counts as gone after this long without an address, like HAProxy's "hold nx"
 )
 
 // These limits apply to the connections on which sources push changes.

@@ -156,8 +156,8 @@ func (t *target) weight(all []*target) int {
 	return scaleWeight(int(t.Weight), most)
 }
 
-// scaleWeight scales w down so that most, the source's largest weight, does not exceed maxWeight. The result is at
-// least 1. For example, 30000 becomes 500 if most is 60000.
+// scaleWeight scales the weight w down, by the factor that brings the source's largest weight, `most`, within
+// maxWeight. The result is at least 1. For example, 30000 becomes 500 if most is 60000.
 func scaleWeight(w, most int) int {
 	if most > maxWeight {
 		w = w * maxWeight / most

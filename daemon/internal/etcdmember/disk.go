@@ -40,8 +40,9 @@ func (m *Manager) fingerprints() (all []string) {
 	return all
 }
 
-// noteMove handles a node that may have moved to another cluster, by making its saved store rank below that of the
-// other nodes. It deletes nothing, because a new key or name for the same cluster looks just the same.
+// noteMove handles a node that may have moved to another cluster. It lowers the precedence of the node's saved store,
+// so that the other nodes' store wins. It deletes nothing, because a new key or name for the same cluster looks just
+// like a move.
 func (m *Manager) noteMove() {
 	now := m.fingerprints()
 	if len(m.saved.Keys) > 0 && !slices.ContainsFunc(m.saved.Keys, func(k string) bool { return slices.Contains(now, k) }) {

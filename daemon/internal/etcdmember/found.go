@@ -98,9 +98,9 @@ func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source strin
 	return "the configuration that the nodes run", m.createStore(ctx, id, "", nil)
 }
 
-// claimed announces that this node is about to create a store, and then calls found. If another node gets there first,
-// it returns the error lost instead. Nodes that cannot reach each other both succeed, and choose later selects one of
-// the stores.
+// claimed announces that this node is about to create a store, and then calls the function `found`. If another node
+// gets there first, claimed returns the error passed as `lost` instead. Two nodes that cannot reach each other both
+// succeed, and Manager.choose later selects one of their stores.
 func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
 	m.notBefore = (time.Time{})
 	if m.unfit() != nil {
@@ -133,8 +133,9 @@ func (m *Manager) claimed(ctx context.Context, id identity, lost error, found fu
 	}
 }
 
-// createStore creates a store from a copy of the member directory from, or else from entries. The node stays in the old store
-// until the new one is complete, so a failure or a crash changes nothing.
+// createStore creates a store by copying the member directory named by `from`. Without such a directory, it fills the
+// store with entries. The node stays in the old store until the new one is complete, so a failure or a crash changes
+// nothing.
 func (m *Manager) createStore(ctx context.Context, id identity, from string, entries []entry) (err error) {
 	m.stopProcess()
 	dir, mode := m.dir(id.name()), "create"

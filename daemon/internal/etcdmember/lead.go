@@ -55,8 +55,8 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	return true
 }
 
-// takeOver moves the leadership to the local voter if the leader is running without its lbd, because no node would then
-// make membership changes. Only the first working voter does this.
+// takeOver moves the leadership to the local voter if the leader's lbd is not running. Only the leader's lbd makes
+// membership changes, so they would stop until the leadership moves. Only the first working voter takes over.
 func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
 	orphan := slices.IndexFunc(seats, func(s seat) bool { return s.leader && s.down >= orphanAfter })
 	heir := slices.IndexFunc(seats, func(s seat) bool { return s.working && !s.Learner })
@@ -102,8 +102,8 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 	return nil
 }
 
-// confirm checks that a majority of the voters that would remain after s is responding. Gossip reports deaths late, and
-// a store cannot undo a change that has cost it its quorum.
+// confirm checks that a majority of the remaining voters would be responding after the step s. It asks them directly,
+// because gossip reports deaths late, and a store cannot undo a change that has cost it its quorum.
 func (m *Manager) confirm(ctx context.Context, s step) error {
 	// A learner that receives a snapshot may need another 7 s before it serves clients.
 	if s.verb == promote && !m.responds(ctx, s.member) {

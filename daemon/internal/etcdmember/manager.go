@@ -158,8 +158,8 @@ func (m *Manager) Status() api.StoreStatus {
 }
 
 // lostQuorum reports whether the quorum is unlikely to return soon. That is so if gossip cannot reach most voters
-// either, or if no voter has started or returned within deferFor. peers is passed in because it is more recent than the
-// view: a round without a quorum takes seconds.
+// either, or if no voter has started or returned within deferFor. The caller passes in fresh peers, because the view
+// may be out of date: a round without a quorum takes seconds.
 func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
 	margin, started := 0, v.started
 	for _, b := range filter(v.status.Members, func(b api.StoreMember) bool { return !b.Learner }) {

@@ -146,9 +146,10 @@ func (m *Manager) failed(err error, crashed bool) {
 	}
 }
 
-// mayResume reports whether the member may start for the first time in this process. If its disk is an old image, it
-// has forgotten entries that it acknowledged, and its vote could elect a leader that lacks them. It therefore waits for
-// its peers' rosters, and lets the other voters elect a leader first if they form a majority.
+// mayResume reports whether the member may start for the first time in this process. The member's disk could be an old
+// image. The member would then have forgotten entries that it acknowledged, and its vote could elect a leader that
+// lacks those entries. So it waits for its peers' rosters, and lets the other voters elect a leader first if they form
+// a majority.
 func (m *Manager) mayResume() bool {
 	waited := time.Since(m.opened)
 	if m.noQuorum == nil || m.exits > 0 || waited > deferFor {

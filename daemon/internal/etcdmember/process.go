@@ -102,9 +102,9 @@ func (l launch) start() (*process, error) {
 	return watch(pidfd, l.tag), nil
 }
 
-// assignData gives the data directory to the store's user, and returns that user, or nil if the process must run as
-// lbd's user. Only the chown of the directory itself decides this, because an earlier store process controlled what is
-// inside it.
+// assignData gives the data directory to the store's user, and returns that user. It returns nil if the process must
+// run as lbd's user. The result depends only on whether the directory itself can be chowned. The files inside are not
+// consulted, because an earlier store process controlled them.
 func (l launch) assignData() (*privilege.User, error) {
 	as := account()
 	if as == nil || errors.Is(os.Chown(l.dataDir, int(as.UID), int(as.GID)), unix.EPERM) { // as in some containers

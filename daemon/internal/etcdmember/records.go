@@ -68,9 +68,9 @@ func supersede(a, b identity) identity {
 	return a
 }
 
-// rivals reports whether the store that loses by precedence was created in this cluster without knowledge of the other.
-// Age then proves nothing. For example, most nodes may have been reinstalled while the last node of the older store was
-// down.
+// rivals reports whether the two stores were created independently, in that the one with lower precedence was created
+// in this cluster without knowledge of the other. Their ages then do not show which is the right one. For example, most
+// nodes may have been reinstalled while the last node of the older store was down.
 func rivals(a, b identity) bool {
 	if precedence(a, b) > 0 {
 		a, b = b, a
@@ -78,8 +78,9 @@ func rivals(a, b identity) bool {
 	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
 }
 
-// choose returns the store that this node should follow. Of two rivals, the older one wins if it is in use. Otherwise
-// the node leaves its own store only if the other still has most of its voters, and at least as many live nodes.
+// choose returns the store that this node should follow. Of two rival stores, the older one wins if it is in use. If it
+// is not, the node leaves its own store only if the other store still has most of its voters, and at least as many live
+// nodes as this node's store.
 func (m *Manager) choose(own, other identity) identity {
 	if !rivals(own, other) {
 		return merge(own, other)

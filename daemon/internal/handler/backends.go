@@ -239,9 +239,13 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 	return all
 }
 
-// relateProblems sets PartOf where one fault causes several problems. The first backend that is down carries the cause
-// and the fix. Other problems point to it: backends that fail in the same way, the same server in other pools, and its
-// pool if no usable backend is left. Likewise, pools that a failing discovery source leaves empty point to that source.
+// relateProblems sets PartOf where one fault causes several problems. The problem of the first backend that is down
+// carries the cause and the fix. The problems of these objects point to it:
+//   - backends that fail in the same way
+//   - the same server in other pools
+//   - the backend's pool, if no usable backend is left
+//
+// Likewise, if a failing discovery source leaves pools empty, their problems point to the source's problem.
 func relateProblems(s *admin.Status) {
 	first := map[[2]string]string{}
 	firstOf := func(group, key, subject string) string {

@@ -125,8 +125,8 @@ func (r *Keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, err
 
 func short(key string) string { return key[:min(len(key), 16)] }
 
-// nodesWhere lists the nodes whose key names satisfy so. It includes dead nodes, because they could not rejoin without
-// a common key, but not nodes that have left.
+// nodesWhere lists the nodes for whose key names the function `so` returns true. Dead nodes are included, because they
+// could not rejoin without a common key. Nodes that have left are not included.
 func (r *Keyring) nodesWhere(so func([]string) bool) (names []string) {
 	states := map[string]api.PeerState{}
 	for _, m := range r.Cluster.Peers() {

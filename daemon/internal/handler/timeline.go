@@ -161,7 +161,8 @@ func (r *Timeline) reading(s stats.Stats) Reading {
 	return Reading{time: r.options.Now(), stats: s, packets: r.options.Packets()}
 }
 
-// add appends a point. It removes those that are too old, and those that are later because the clock was set back.
+// add appends a point. It removes the points that are too old, and any that lie in the future because the clock was set
+// back.
 func (r *Timeline) add(p admin.Point) {
 	r.points = slices.DeleteFunc(r.points, func(o admin.Point) bool { return o.Time >= p.Time || o.Time <= p.Time-span.Milliseconds() })
 	r.points = append(slices.Delete(r.points, 0, max(0, len(r.points)+1-maxPoints)), p)
@@ -314,7 +315,8 @@ func (t totals) since(then totals) admin.Point {
 	return p
 }
 
-// rates returns the increase per second of the counters that have risen. It adds up the smallest ones beyond maxLines.
+// rates returns the increase per second of the counters that have risen. If there are more than maxLines, the smallest
+// are combined into one sum.
 func rates(now, then map[string]float64, seconds float64) (out map[string]float32) {
 	rise := func(name string) float64 { return now[name] - then[name] }
 	names := slices.SortedFunc(maps.Keys(now), func(a, b string) int { return cmp.Or(cmp.Compare(rise(b), rise(a)), cmp.Compare(a, b)) })
@@ -340,8 +342,8 @@ const (
 	maxName = 253
 )
 
-// percentile returns the latency in seconds within which the given share of the requests since then completed. It
-// interpolates inside a bucket, as Prometheus does.
+// percentile returns the latency in seconds within which the given share of requests completed. It covers the requests
+// between the earlier totals, `then`, and t. It interpolates inside a bucket, as Prometheus does.
 func (t totals) percentile(then totals, share float64) float32 {
 	rank := share * (t.responses() - then.responses())
 	var low, below float64

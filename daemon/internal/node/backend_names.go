@@ -20,8 +20,8 @@ func (n *Node) overridesInForce() map[lb.BackendID]state.Admin {
 	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
 }
 
-// byAddress returns saved with each override of a host name copied to the name's addresses in configs, and the name's
-// own entry removed. A name without addresses keeps its entry.
+// byAddress returns the overrides in saved, keyed by address. An override of a host name is replaced by one override
+// for each address that the name has in configs. A name without addresses keeps its entry.
 func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) map[lb.BackendID]state.Admin {
 	if len(saved) == 0 {
 		return saved

@@ -234,8 +234,8 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 	return done, err
 }
 
-// followRunning limits discovery to the running configuration's sources, which stops any that a rejected edit had
-// added.
+// followRunning limits discovery to the running configuration's sources. This stops any sources that a rejected edit
+// had added.
 func (lc *Lifecycle) followRunning() { lc.follow(lc.current().listed) }
 
 // preview returns the configuration that an edit would produce, and how it differs from now.
@@ -311,7 +311,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	if err := then.checkComplete(now); err != nil {
 		return then, err
 	}
-	if e.action == reloadAction && lc.origin.CheckKeys != nil { // otherwise the next start would fail on this file
+	if e.action == reloadAction && lc.origin.CheckKeys != nil { // the next start would fail on a file that does not pass this check
 		if err := then.listed.CheckKeyFile(Reader(then.file), lc.origin.CheckKeys); err != nil {
 			return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 		}
@@ -326,7 +326,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 			return then, err
 		}
 	}
-	last := lc.current() // now may name files that this node has not read
+	last := lc.current() // the configuration `now` may name files that this node has not read
 	sameSet := then.shared == last.shared && len(then.sent) == 0
 	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile // this diff previews a reload
 	switch {
@@ -370,9 +370,10 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		if unsaved != nil {
 			return unsaved
 		}
-		// The supervisor changes its sockets only after this point, so the steering lock is taken this late: a failover
-		// then never waits for a build, the store or the disk. The lock is held until run uses the new configuration,
-		// because the new sockets must not be steered with the old configuration's VIPs.
+		// Take the steering lock as late as possible, so that a failover never waits for a build, the store or the
+		// disk. This is early enough, because the supervisor changes its sockets only after this point. The lock is
+		// held until run uses the new configuration, because the new sockets must not be steered with the old
+		// configuration's VIPs.
 		release = lc.host.holdSteering()
 		return nil
 	})

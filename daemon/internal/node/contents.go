@@ -120,8 +120,8 @@ func listingOf(name string, f api.File) []byte {
 	return nil
 }
 
-// withFilesOf replaces withFiles when r names the same files as last. It reuses the contents in last, and leaves it to
-// runFiles to notice changed files.
+// withFilesOf is used instead of withFiles when r names the same files as last. It reuses the contents in last, and
+// relies on runFiles to notice changed files.
 func (lc *Lifecycle) withFilesOf(r, last running) running {
 	contents := maps.Clone(last.contents)
 	maps.DeleteFunc(contents, func(name string, _ []byte) bool { return config.IsObtained(name) })

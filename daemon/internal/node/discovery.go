@@ -77,7 +77,7 @@ func (lc *Lifecycle) merge(r *running) {
 	for _, p := range r.listed.Pools {
 		backends := withoutGoneNames(p, discovered.Collect(p, lc.finder.Found), sources)
 		for _, name := range unansweredNames(p, sources) {
-			// A result saved by an earlier process may already cover it.
+			// A result saved by an earlier process may already cover this name.
 			if !slices.ContainsFunc(backends, func(b config.Backend) bool { return b.Name == name }) {
 				backends = append(backends, discovered.Unanswered(name))
 			}

@@ -75,9 +75,9 @@ func (s *State) writable() error {
 // diskHangTimeout is how long a test write may take before the disk counts as hanging.
 const diskHangTimeout = 10 * time.Second
 
-// CheckDisk returns an error if writes to data_dir hang. The supervisor must not be replaced in that state, because it
-// stops steering packets and then waits for its last writes. A write that fails promptly is harmless here, because it
-// delays nothing.
+// CheckDisk returns an error if writes to data_dir hang. The supervisor must not be replaced in that state. An outgoing
+// supervisor stops steering packets and then waits for its last writes, so a hanging write would stall the replacement.
+// A write that fails promptly is harmless here, because it delays nothing.
 func (n *Node) CheckDisk() error {
 	hangs := fail(NotReady, "check the disk, then repeat the command",
 		"a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskHangTimeout)

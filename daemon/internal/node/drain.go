@@ -102,9 +102,9 @@ func drainsThat[K comparable, D any](all map[K]D, match func(D) bool) (out map[K
 	return out
 }
 
-// countDrains counts the remaining connections and requests of drained objects, in a separate goroutine. tick calls it
-// before starting new drains, so the workers have already been sent every drain that it counts. It skips empty backends
-// and closed listeners.
+// countDrains counts the remaining connections and requests of drained objects, in a separate goroutine. It skips empty
+// backends and closed listeners. tick calls countDrains before starting new drains, so the workers have already been
+// told of every drain that is counted.
 func (n *Node) countDrains() {
 	listeners, backends := maps.Clone(n.listenerDrains), maps.Clone(n.backendDrains)
 	maps.DeleteFunc(listeners, func(_ string, d *listenerDrain) bool { return d.withdrawing || d.closed && d.empty })

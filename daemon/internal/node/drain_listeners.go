@@ -153,7 +153,7 @@ func (n *Node) closeDrained(name string, started time.Time) (closed bool, err er
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
 	// A configuration change locks the supervisor first and n.sockets second. This function locks them in the opposite
-	// order, so it excludes such changes to avoid a deadlock.
+	// order. To avoid a deadlock, it first blocks configuration changes.
 	if err := n.config.changes.acquire(ctx); err != nil {
 		return false, err
 	}

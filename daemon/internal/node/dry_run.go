@@ -18,8 +18,8 @@ import (
 )
 
 // In a dry run, the workers of every node build the edited configuration, because nodes differ in their settings,
-// filters and free ports. The editing node polls each peer for its result, and the peer fetches the text and the files
-// from it in pieces. Nothing goes through the store, which does not exist before an adoption.
+// filters and free ports. The editing node polls each peer for its result. The peer fetches the text and the files from
+// the editing node in pieces. Nothing goes through the store, because there is no store before an adoption.
 
 // Dry runs use these topics for calls between nodes.
 const (

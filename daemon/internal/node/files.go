@@ -56,9 +56,8 @@ const (
 	maxChecks       = 5                // a file that keeps changing is read anyway after this many checks
 )
 
-// stamp identifies the state of a file. Two writes within one tick of the file system's
-// clock look equal, but that does no harm, because a file is read only when it has not
-// changed between two checks.
+// stamp identifies the state of a file. Two writes within one tick of the file system's clock can give equal stamps.
+// That does no harm, because a file is read only when its stamp has not changed between two checks.
 type stamp struct {
 	device, inode     uint64
 	size              int64

@@ -84,8 +84,8 @@ func (lc *Lifecycle) named(text string) (Generation, error) {
 	return Generation{}, fail(Invalid, "use the full name, such as "+found[0].String(), "several nodes created a generation %s", text)
 }
 
-// History returns the saved generations, newest first. In a cluster they come from the store. Without a quorum it
-// returns the generations that this node has run.
+// History returns the saved generations, newest first. In a cluster they come from the store. If the store has no
+// quorum, History returns the generations that this node has run.
 func (lc *Lifecycle) History(ctx context.Context) []api.HistoryEntry {
 	now := lc.current()
 	var all []api.HistoryEntry

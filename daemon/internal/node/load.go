@@ -168,8 +168,8 @@ func (s *State) choose() error {
 		}
 		s.source.owner, s.source.objects, s.source.revision = datadir.OwnedShared, []byte(last.Objects), sourceOf(last).revision
 		s.source.shared = s.shared
-		// The shared configuration supplies the objects, so included files no longer matter. Variables in the settings
-		// still do.
+		// The shared configuration supplies the objects, so included files no longer matter. Environment variables in
+		// the settings must still be expanded.
 		s.source.settings, s.rejected = s.origin.readFor(datadir.OwnedShared)
 		s.rejectBlank()
 		if s.rejected == nil {
@@ -192,9 +192,9 @@ func (s *State) rejectBlank() {
 	}
 }
 
-// checkEdit rejects a changed file that an earlier reload has rejected, or that looks truncated. A cluster member's
-// file may lack listeners and services, though, because the operator may have removed them to follow the shared
-// configuration.
+// checkEdit rejects a changed file if an earlier reload has rejected it, or if it looks truncated. On a cluster member,
+// a file without listeners and services does not count as truncated, because the operator may have removed them in
+// order to follow the shared configuration.
 func (s *State) checkEdit() error {
 	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
 	if refused == nil && (!LooksTruncated(s.config) || s.config.Cluster != nil) {

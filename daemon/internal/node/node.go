@@ -108,8 +108,8 @@ type Node struct {
 	snapshot        atomic.Pointer[Snapshot] // written by run, read by all; immutable
 	group           sync.WaitGroup           // goroutines that run started
 
-	// sockets is locked while the datapath uses the supervisor's socket descriptors, and while the supervisor may close
-	// some, so that the two never overlap.
+	// sockets is locked while the datapath uses the supervisor's socket descriptors, and also while the supervisor may
+	// close descriptors. This ensures that no descriptor is closed while the datapath uses it.
 	sockets sync.Mutex
 
 	diskTests sync.Mutex // held during CheckDisk's write, so that at most one write hangs
@@ -146,8 +146,8 @@ type Node struct {
 	routes         routes       // what was last passed to the Speaker
 	observed       observed
 	pinned         pinnedFlows
-	// upcoming is a configuration with new backend addresses, whose overrides the workers need before they get it. It
-	// is usually nil.
+	// upcoming is a configuration with new backend addresses that is about to be applied, or usually nil. The workers
+	// must receive the overrides for those addresses before they receive the configuration.
 	upcoming     *config.Config
 	loadWarnings []string // problems found in data_dir at startup
 	disk         diskState

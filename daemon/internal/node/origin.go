@@ -7,14 +7,14 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Origin says where the configuration of a node comes from, and how this program checks it. A start, a reload and
-// `lbd validate` all read through it, so none of them needs to know whether there is a file.
+// Origin says where a node's configuration comes from, and how this program checks it. Startup, reloads and `lbd
+// validate` all read the configuration through an Origin, so none of them needs to know whether there is a file.
 type Origin struct {
 	// File is the path of the configuration file. Relative names in the configuration refer to its directory.
 	File string
 	// Compiled is the text of a configuration that is built into the program, or nil. If it is set, File serves only as
-	// its name. Neither edits nor saved generations can replace it, because they would refer to functions from another
-	// build.
+	// its name. Edits and saved generations cannot replace a compiled configuration, because their text could refer to
+	// functions from another build.
 	Compiled []byte
 
 	// Each check may be nil.

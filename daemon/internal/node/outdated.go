@@ -16,7 +16,7 @@ import (
 
 const (
 	holdTime  = 3 * time.Second // how long a starting node waits to learn whether it is outdated
-	storeTime = 7 * time.Second // extra wait for a store that its peers can read
+	storeTime = 7 * time.Second // extra wait for the store, if the node's peers can read it
 	lagTime   = 5 * time.Second // how long a serving node may lag without an error, as after an adoption
 )
 

@@ -65,8 +65,8 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	return cmp.Or(err, unsaved)
 }
 
-// overrideWriteTimeout is how long a drain waits for the disk before it applies unsaved. A node whose disk hangs is
-// just the one that an operator wants to drain.
+// overrideWriteTimeout is how long a drain waits for the disk. After that, the drain takes effect without being saved,
+// because a node whose disk hangs is exactly the node that an operator wants to drain.
 const overrideWriteTimeout = 5 * time.Second
 
 // overrideWriter saves the overrides in the background, so that a command need not wait for a hanging disk.

@@ -50,8 +50,9 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 	return s.ledger.Flows(), n.awaitsFlows(now)
 }
 
-// awaitsFlows reports whether some node's pinned flows may still be unknown. A cut-off peer counts too: its beacons may
-// reach only this node, and this node's view then stops the others from resetting that peer's connections.
+// awaitsFlows reports whether some node's pinned flows may still be unknown. That is also so while a peer is cut off.
+// The peer's beacons may reach only this node, so this node must keep the others from resetting the peer's connections.
+// It does that by using a view that differs from theirs.
 func (n *Node) awaitsFlows(now time.Time) bool {
 	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
 }
@@ -151,10 +152,12 @@ func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Pinn
 	}
 }
 
-// rebalance selects the connections to drain, namely those whose epoch is forgotten or was replaced at least
-// rebalanceAfter ago. If there are more than movedAtOnce, it picks at random, because tunnels never drain and would
-// otherwise fill the list every time. It also brings the next examination forward to when an epoch reaches the age
-// rebalanceAfter or retention.FreshFor.
+// rebalance selects the connections to drain: those whose epoch is forgotten, or was replaced at least rebalanceAfter
+// ago. If there are more than movedAtOnce, it picks at random. Tunnels never drain, so with a fixed order they could
+// fill the list every time.
+//
+// It also schedules the next examination no later than the moment when an epoch becomes rebalanceAfter or
+// retention.FreshFor old.
 func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.PinnedFlow, now time.Time) {
 	s.moved = nil
 	for _, f := range found {

@@ -124,9 +124,9 @@ func (n *Node) observe() plan.Observed {
 	return f
 }
 
-// firstProbesTime is how long a pool with a new check waits for first results from all its backends before it prefers
-// those that have passed. Without the wait, the first backend to pass would briefly get all traffic, and hashed keys
-// would move.
+// firstProbesTime is how long a pool with a new check waits for all its backends to have a first result. Only then does
+// the pool prefer the backends that have passed. Without the wait, the first backend to pass would briefly get all
+// traffic, and hashed keys would move.
 const firstProbesTime = 250 * time.Millisecond
 
 // hasNewCheck reports whether p's check is new or changed compared with before, so that none of its backends has a
@@ -143,7 +143,8 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
 	n.newChecks.expire(n.opts.Now())
 	for _, p := range n.running.config.Pools {
-		// A busy backend would outrank those omitted from up.
+		// Deleting the pool from up makes the backends that have passed look unchecked, and state.Select prefers a busy
+		// backend to unchecked ones. So a pool with a busy backend is not deleted.
 		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy }
 		if _, isNew := n.newChecks[p.Name]; isNew && up[p.Name].Len() < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
 			delete(up, p.Name)

@@ -197,9 +197,9 @@ type wholeFile struct {
 	config *config.Config
 }
 
-// splitOwnFile lets an operator apply a whole configuration file. If the draft's settings equal this node's, either the
-// running ones or those in its file, it returns a draft with only the objects. Otherwise it returns the draft unchanged
-// and a zero whole, so that the parser rejects the settings.
+// splitOwnFile lets an operator apply a whole configuration file. If the draft's settings equal this node's running
+// settings or those in its file, splitOwnFile returns a draft with only the objects. Otherwise it returns the draft
+// unchanged and an empty wholeFile, so that the parser rejects the settings.
 func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole wholeFile, err error) {
 	if len(config.Settings(d.Text)) == 0 {
 		return d, wholeFile{}, nil

@@ -16,8 +16,8 @@ import (
 const (
 	// clockSkew is how far in the future a certificate's validity may start, since this node's clock may be slow.
 	clockSkew = time.Hour
-	// lastMinutes is how close to its expiry a certificate stops being protected from replacement. A renewal that drops
-	// one of its names is then accepted, because otherwise all the names would soon fail.
+	// lastMinutes is the period before a certificate's expiry in which lbd accepts a renewal that drops one of its
+	// names. Rejecting the renewal so late would soon make all the names fail.
 	lastMinutes = 10 * time.Minute
 )
 
@@ -184,8 +184,9 @@ func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 	return all
 }
 
-// lostNames returns the names that lose their certificate in the change from now to then, considering only those that
-// among returns. The names are sorted, and grouped by the file that covers them now.
+// lostNames returns the names that lose their certificate when the configuration changes from `now` to `then`. The
+// function among selects the names to consider. The result is sorted, and grouped by the file that currently covers the
+// names.
 func lostNames(now, then running, validAt time.Time, among func(coverage, *config.Config, coverage) map[string]bool) map[string][]string {
 	before := now.coverages(validAt)
 	lost := map[string][]string{}

@@ -19,8 +19,8 @@ func lostRoutes(before, after *config.Config) config.Errors {
 	return nil
 }
 
-// deadEnds finds traffic that has a usable backend now, but that an edit moves to pools without one, and returns those
-// pools. A new route may start with an empty pool. listed is after's configuration without discovered backends.
+// deadEnds returns the pools without a usable backend to which an edit moves traffic that has a usable backend now. A
+// new route may start with an empty pool. listed is the new configuration without discovered backends.
 func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 	dead := map[string]bool{}
 	for pools := range after.config.Destinations {

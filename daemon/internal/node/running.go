@@ -39,14 +39,16 @@ func (r running) name() Generation {
 	switch g := r.revision.Generation; {
 	case g.IsZero():
 		return r.generation
-	case r.trial != nil: // a revert frees this number for another text, which must not satisfy --if-match
+	// If the trial is reverted, another text gets the same number. An --if-match with the trial's name must not match
+	// that text.
+	case r.trial != nil:
 		return Generation{Counter: g.Counter + 1, Node: r.generation.Node + "+unconfirmed"}
 	default:
 		return g
 	}
 }
 
-// shownTrial returns the trial as operators see it, with Back named the way that name does.
+// shownTrial returns the trial as operators see it. Its Back generation is named in the same way as by running.name.
 func (r running) shownTrial() *api.Trial {
 	if r.trial == nil || r.revision.Generation.IsZero() {
 		return r.trial

@@ -35,8 +35,8 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	}
 	result, err := lc.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
-		// Usually the workers need not build the head revision first, because the edit's result includes it. A trial
-		// does need it, as the revision to revert to.
+		// The edit's result includes the head revision, so the workers usually need not build the head revision first.
+		// A trial is the exception, because it may have to revert to that revision.
 		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
 			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may be the fix for it
 		}
@@ -212,8 +212,8 @@ func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document)
 	return errors.New(rejection(err))
 }
 
-// joinSharedConfig switches a node whose file owns the objects to its cluster's shared configuration, if the node is meant
-// to follow that.
+// joinSharedConfig switches the node from the objects in its file to the cluster's shared configuration. It does
+// nothing unless the node is meant to follow the shared configuration.
 func (lc *Lifecycle) joinSharedConfig(ctx context.Context) error {
 	if lc.isAlone() || lc.current().owner != datadir.OwnedFile {
 		return nil

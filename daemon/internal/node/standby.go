@@ -13,8 +13,8 @@ import (
 //   - in a pool with balance: first, the backends that decline the check while exactly one, the writer, passes it
 //   - that writer, in other pools whose check asks the same agent
 //
-// A node that does not probe a backend itself cannot see why it is down, so it leaves reporting a failure to the nodes
-// that do.
+// A node that does not probe a backend itself cannot see why the backend is down. It leaves any report of a failure to
+// the nodes that probe that backend.
 func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]bool {
 	up := map[string][]api.HealthReport{}
 	for _, r := range reports {

@@ -18,8 +18,8 @@ import (
 // owner. Until that node has published the connection, the fast path relies on a mark on the VIP to look for it
 // elsewhere. A file preserves the marks for the next supervisor.
 
-// markFor is how long a VIP stays marked after its state has ended, and after the last connection that some node could
-// not publish.
+// markFor is how long a VIP stays marked after it has stopped being partially deployed or withdrawn. The period starts
+// again whenever some node has a connection that it cannot publish.
 const markFor = 30 * time.Second
 
 // vipHistory holds the marked VIPs: those that are, or recently were, partially deployed (localOnly) or withdrawn.

@@ -13,15 +13,16 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// spreadTime is how long all peers are assumed to serve a VIP that is new to the cluster. Until a peer really does,
-// connections in its rows fail to open, just as they did before the VIP was added.
+// spreadTime is how long all peers are assumed to serve a VIP that is new to the cluster. If a peer does not serve it
+// yet, connections in that peer's rows fail to open, just as they did before the VIP was added.
 const spreadTime = 2 * time.Second
 
 // vipsTopic carries the VIPs that each node serves.
 var vipsTopic = gossip.Topic[[]steering.VIP]{Spec: gossip.VIPs}
 
 // publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a member publishes no record
-// at all, because peers could otherwise see it join an epoch while its record still lists no VIPs.
+// at all. If it published an empty list, peers could see it join an epoch while its record still says that it has no
+// VIPs.
 func (n *Node) publishVIPs(d plan.Desired) {
 	vips := []steering.VIP{} // an empty list is published as well
 	if d.Ready {
@@ -54,9 +55,9 @@ type vipSpread struct {
 	added expiringSet[steering.VIP]
 }
 
-// note starts spreadTime for each VIP that no node served at the last call, and reports whether there is any. VIPs that
-// a peer already served get no grace period, because they have clients whose connections must not go to nodes without
-// the VIP.
+// note starts a grace period of spreadTime for each VIP that no node served at the last call, and reports whether there
+// is such a VIP. A VIP that a peer already served gets no grace period. It already has clients, and their connections
+// must not go to nodes without the VIP.
 func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]steering.VIP) (added bool) {
 	before := s.known
 	s.known = make(map[steering.VIP]bool, len(before))

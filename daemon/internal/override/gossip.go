@@ -10,8 +10,8 @@ import (
 
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
-// publishers is how many nodes publish each table. One is not enough, because a reinstalled node cannot read the
-// record of its earlier identity, which its peers may still count as a live publisher.
+// publishers is how many nodes publish each table. One is not enough, because of reinstalled nodes. The peers may still
+// count such a node's earlier identity as a live publisher, but the node itself cannot read that identity's record.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.
@@ -45,8 +45,9 @@ func (c *Controller) exchange() {
 	}
 }
 
-// receive updates c.tables, and returns the tables that are new or changed. It ignores dead nodes, because their
-// records are kept for longer than a table remembers its writers.
+// receive updates c.tables, and returns the tables that are new or changed. It ignores dead nodes. Their gossip records
+// are kept for longer than a table remembers its writers, so merging such a record could bring back a cancelled
+// override.
 func (c *Controller) receive() (fresh []table) {
 	if c.opts.Cluster == nil {
 		return nil

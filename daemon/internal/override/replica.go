@@ -138,8 +138,9 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 	r.Backends, r.Table = next, r.Table.without(func(m mark) bool { return ended[m.dot] })
 }
 
-// collect removes the marks of backends that this node has removed and that no peer has either. For a discovered
-// backend this is the only way its marks end, so if a majority of the nodes is alive, dead peers are not waited for.
+// collect removes the marks of backends that this node has removed and that no peer has either. It is the only way in
+// which a discovered backend's marks end. So for such a backend, collect does not wait for dead peers, provided that a
+// majority of the nodes is alive.
 func (r *replica) collect(peers []peer) {
 	live := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
 	ended := map[dot]bool{}
@@ -177,8 +178,9 @@ func (r *replica) hasEnding() bool {
 }
 
 // inForce returns the overrides in force on a node, and records when new drains start. A drain starts when the node
-// receives it, so that clock differences cannot abort requests early. A starting node has no requests, so it uses the
-// time of the command instead. Otherwise sticky sessions would return to a backend that was already empty.
+// receives it, so that clock differences cannot abort requests early. A starting node has no requests to abort, so it
+// uses the time of the command instead. If it began the drain afresh, sticky sessions would return to a backend that
+// was already empty.
 func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.BackendID]state.Admin {
 	all, since := r.Table.overrides(node), map[lb.BackendID]time.Time{}
 	for _, m := range r.Table.on(node) {

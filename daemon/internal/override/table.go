@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// maxWriters limits how many writers without marks a table remembers. If more processes than this execute commands
-// while a node is unreachable, that node can bring a cancelled override back.
+// maxWriters limits how many writers a table remembers after their last mark is gone. If more processes than this
+// execute commands while a node is unreachable, that node can bring a cancelled override back when it returns.
 const maxWriters = 512
 
 // table holds the cluster's overrides. It is an observed-remove set without tombstones (Bieniusa et al., "An optimized
@@ -81,7 +81,8 @@ func byDot(a, b mark) int {
 	return cmp.Or(cmp.Compare(a.Writer, b.Writer), cmp.Compare(a.Number, b.Number))
 }
 
-// normalized sorts the marks of a new table, and forgets the oldest writers without marks beyond maxWriters.
+// normalized sorts the marks of a new table. If more than maxWriters writers have no marks, it forgets the oldest of
+// them.
 func (t table) normalized() table {
 	slices.SortFunc(t.Marks, byDot)
 	if len(t.Writers) <= maxWriters {

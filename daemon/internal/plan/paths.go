@@ -12,8 +12,8 @@ import (
 )
 
 // A pool's health check connects to the backend's own address, but a service without NAT delivers packets addressed to
-// the VIP. The backend may accept one and not the other. Each path from such a service to a backend therefore has its
-// own health, which does not affect the pool's other users.
+// the VIP. The backend may accept packets for one of these addresses and not for the other. Each path from such a
+// service to a backend therefore has its own health, which does not affect the pool's other users.
 
 // PathTargets returns a probe target for each path of each service without NAT. Paths are probed with the timing of the
 // pool's check, or with defaults if it has none. own lists this node's addresses.

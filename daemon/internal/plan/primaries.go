@@ -19,8 +19,8 @@ type Primary struct {
 	Name    string `json:"name,omitempty"`   // host name, which keeps it the primary if its address changes
 	Term    uint64 `json:"term"`             // grows with each replacement
 	Passes  bool   `json:"passes,omitempty"` // it is up from that node's point of view, and not drained
-	// Contested is set if another backend also passed the check when this one last did. That other backend is then not
-	// a newly elected successor, so it does not replace a primary that is merely busy.
+	// Contested is set if another backend was passing the check at the time of this backend's last pass. The other
+	// backend is then not a newly elected successor, so it does not replace a primary that is merely busy.
 	Contested bool `json:"contested,omitempty"`
 }
 

@@ -8,10 +8,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A VIP is withdrawn per port, but routes have no ports, so the router keeps sending its packets to this node. The node
-// keeps its established connections, and forwards new ones to members that serve the VIP, using a separate set of rows.
-// After the withdrawal ends, it still forwards segments that match no local connection to those members, until they
-// have published their connections.
+// A VIP is withdrawn per port, but routes have no ports, so the router keeps sending the VIP's packets to this node.
+// The node keeps its established connections. It forwards new connections to members that serve the VIP, using a
+// separate set of rows. After the withdrawal ends, segments that match no local connection still go to those members,
+// until the members have published their connections.
 
 // planFailover selects the VIPs whose new connections go to other members. It also selects those members, which must
 // serve all of the selected VIPs.
@@ -49,8 +49,8 @@ func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (n
 }
 
 // failoverNodes returns the other members that serve a VIP. A member that has published no record is starting, and is
-// assumed to serve all VIPs. So is a member that gossip has not reported yet, so that a new supervisor keeps forwarding
-// its predecessor's connections.
+// assumed to serve all VIPs. The same is assumed of a member that gossip has not reported yet, so that a new supervisor
+// keeps forwarding its predecessor's connections.
 func failoverNodes(f Observed, v steering.VIP) (names []string) {
 	for _, p := range f.Peers {
 		served, published := f.Served[p.Name]

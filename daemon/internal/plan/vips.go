@@ -10,10 +10,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A node that lacks a VIP cannot take that VIP's connections from its peers. Until every member has the VIP, new
-// connections therefore stay on the node that receives them. Their later segments are looked up on the receiving node
-// first, until the connections are published. In the meantime they break if the router picks another node, so a mere
-// gossip delay must not put a VIP into this state.
+// A node that lacks a VIP cannot take that VIP's connections from its peers. So until every member has the VIP,
+// new connections stay on the node that receives them. Until these connections are published, a node that receives
+// one of their segments looks for the connection locally first. They break if the router picks another node in
+// that period, so a mere gossip delay must not put a VIP into this state.
 
 // MarkVIPs marks the VIPs whose new connections stay on the receiving node.
 func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {

@@ -22,9 +22,10 @@ func writers(c *config.Config, s *state.State) (all map[string][]string) {
 	return all
 }
 
-// writersOf returns the pool's primary, or else its first backend that is up. In the second case it also includes
-// earlier backends without a check result yet, and the busy backends if none is up, because the workers keep using such
-// a backend if it is already the writer.
+// writersOf returns the addresses of the backends that may be the pool's writer. If the pool has a primary, that is the
+// only one. Otherwise the result is the first backend that is up, plus earlier backends that have no check result yet.
+// If no backend is up, the busy backends are included too. These extra backends are listed because the workers keep
+// using one that is already the writer.
 func writersOf(p *config.Pool, s *state.State) (addresses []string) {
 	if primary, has := s.Primaries[p.Name]; has {
 		return []string{primary}

@@ -68,8 +68,8 @@ type View struct {
 }
 
 // inUse returns v without the backends that get no new requests, and separately the set of those backends. Reaching
-// such a backend says nothing about real traffic, so it must neither hide that this node has lost a pool nor confirm
-// that a peer has.
+// such a backend says nothing about real traffic. So it must not hide the loss of a pool on this node, and must not be
+// used to confirm a peer's loss of that pool.
 func (v View) inUse() (View, map[lb.BackendID]bool) {
 	c, unused := *v.Config, map[lb.BackendID]bool{}
 	c.Pools = slices.Clone(c.Pools)
@@ -79,8 +79,8 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 			facts[k] = state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: v.Overrides[b.ID(p.Name)]}
 		}
 		verdicts := state.Select(state.Policy{}, facts).Verdicts
-		// An idle backup counts as unused if the pool has no check and cannot eject all other backends, because it then
-		// gets only retries of their failed requests.
+		// An idle backup counts as unused if the pool has no check and cannot eject all its other backends. In such a
+		// pool, the backup only ever gets retries of failed requests.
 		isUnused := func(v state.Verdict) bool {
 			return v.IsExcluded() || v == state.IdleBackup && p.Check == nil && p.Outlier.MaxEjected < 1
 		}

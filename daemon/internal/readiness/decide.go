@@ -239,9 +239,9 @@ func toleratedSeverity(sorted []severity) severity {
 // tunnel is the direction from one member to another.
 type tunnel struct{ from, to string }
 
-// isolated returns a small set of members whose removal leaves only working tunnels, as a greedy vertex cover of the
-// broken ones. If that would take more than half of the members, the cause is the network or overload, and it returns
-// nil.
+// isolated returns a small set of members whose removal leaves only working tunnels. The set is a greedy vertex cover
+// of the broken tunnels. If it would contain more than half of the members, the cause must be the network or overload,
+// and isolated returns nil.
 func (all reports) isolated() (names []string) {
 	var broken []tunnel
 	for from, r := range all {

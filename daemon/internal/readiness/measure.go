@@ -136,13 +136,14 @@ func targetsOf(v View) UplinkTargets {
 	return t
 }
 
-// measurePools finds the pools that this node cannot reach. If its link to the backends fails, the node still attracts
-// clients and answers them with errors, so it must notice early. A pool is lost if no backend has a route, which
-// reveals a failed link at once, or if neither its health check nor real traffic reaches any backend.
+// measurePools finds the pools that this node cannot reach. If the node's link to the backends fails, it still attracts
+// clients and answers them with errors, so it must notice early. A pool is lost in either of two cases:
+//   - No backend has a route. This reveals a failed link at once.
+//   - Neither the health check nor real traffic reaches any backend.
 //
 // To limit the work, each call looks up the routes of only poolsAtOnce pools, in rotation. wanted holds the faults that
-// peers report. Only for those does it look up the last successful health check, which is needed to confirm that the
-// pool itself works.
+// peers report. For a pool in wanted, measurePools also looks up the last successful health check, which is needed to
+// confirm that the pool itself works.
 func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]time.Time, now time.Time) {
 	pools, routes := v.Config.Pools, map[string]result{}
 	for i, p := range pools {
@@ -171,8 +172,8 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]t
 	m.routes, m.next = routes, (m.next+poolsAtOnce)%max(1, len(pools))
 }
 
-// measurePaths treats the paths from a service to its backends like a pool. A single node loses them if, for example,
-// the backends' agents reject its tunnel packets.
+// measurePaths treats the paths from a service to its backends like a pool. One node alone can lose these paths, for
+// example if the backends' agents reject its tunnel packets.
 func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]time.Time) {
 	for _, s := range v.Config.Services {
 		p, paths := v.Config.Pool(s.Pool), steering.PathPool(s.Name)

@@ -78,8 +78,7 @@ type result struct {
 	// result is current.
 	stale  time.Time
 	passed time.Time // when the last measurement started, if it passed
-	// settle is the longest time by which another node may lag behind this one in noticing that a shared fault has
-	// ended.
+	// settle is the most that another node may lag behind this node in noticing the end of a fault that both had.
 	settle time.Duration
 
 	// The remaining fields apply only to checks that need client traffic.
@@ -185,9 +184,9 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	return own, s, append(fresh, again...)
 }
 
-// outlasts reports whether some cause was still present after a peer confirmed it. This matters because, during a short
-// outage of a pool, only this node may have probed it. Its peers would then confirm a fault that has already ended.
-// again lists the causes that need a new probe to settle this.
+// outlasts reports whether some cause was still present after a peer confirmed it. During a short outage of a pool,
+// this node may be the only one that probed the pool. Its peers then find the pool working, and so confirm a fault that
+// has already ended. again lists the causes that need a new probe before the question can be answered.
 func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool, again []Check) {
 	confirmed := map[Check]time.Time{}
 	for _, c := range causes {
@@ -230,9 +229,11 @@ func (t *tracker) restore(now time.Time) {
 }
 
 // advanceTrial runs the trial of a node whose fault only client traffic can reveal. The node withdrew because no
-// attempt succeeded, so a single success returns it to service. It also returns if its share reaches the full weight
-// without any client arriving. The trial ends after trialFailures failures, or when a single failure has left the
-// traffic history without a success after it.
+// attempt succeeded, so a single success returns it to service. The node also returns if its share reaches the full
+// weight without any client arriving.
+//
+// The trial fails after trialFailures failures. It also fails if a single failure expires from the traffic history and
+// no success has followed it.
 func (t *tracker) advanceTrial(r result, now time.Time) {
 	switch {
 	case t.trial == 0 && r.unanswered > 0: // earlier failures must not count against the trial
@@ -302,10 +303,12 @@ func (t *tracker) unreachable(in input, now time.Time) (names []string) {
 	return names
 }
 
-// confirmations returns, for each peer, its faults that this node does not share. Two conditions guard against
-// confirming a fault that both nodes have. The passing measurement must have started after the report arrived, because
-// the peer may simply have noticed the fault first. And the check must have been passing for its settle time, because
-// the peer may simply be the last to notice that the fault has ended.
+// confirmations returns, for each peer, the peer's faults that this node does not share. Two conditions guard against
+// confirming a fault that both nodes have:
+//   - The passing measurement must have started after the report arrived, because the peer may simply have noticed the
+//     fault first.
+//   - The check must have been passing for its settle time, because the peer may simply be the last to notice that the
+//     fault has ended.
 func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]Check, fresh []Check) {
 	confirms = map[string][]Check{}
 	received := map[peerFault]time.Time{}

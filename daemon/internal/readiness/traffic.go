@@ -36,9 +36,9 @@ const (
 	manyConnects  = 8 // with this many failures, wait only measureEvery instead of stallAfter
 	// successMemory is how long one success of real traffic outweighs a pool's failed health checks.
 	successMemory = 3 * time.Second
-	// The status reports a problem for fewer flows than faultFlows if their clients retransmit their SYNs, which
-	// scanners do not do. These flows are remembered for passMemory, because a quiet site may not see three clients
-	// within stallMemory.
+	// The status reports a problem with only problemFlows flows, fewer than faultFlows, if their clients retransmit
+	// their SYNs. Scanners do not retransmit. These flows are remembered for passMemory, because a quiet site may not
+	// see three clients within stallMemory.
 	problemFlows, synsPerFlow = 3, 2
 
 	// A check passes after this many handshakes, provided that they make up passShare of the SYNs and come from enough

@@ -59,8 +59,8 @@ type UplinkStatus struct {
 	// paths breaks ProbeResult down by path. The names are the same on all nodes: lan0, lan1 and so on for the
 	// interfaces in UplinkTargets.announce, then gateway4, gateway6, routers and static.
 	paths map[string]ProbeResult
-	// routed has one entry per IP version. It maps the first VIP without a default route to false or, if all have one,
-	// any VIP to true.
+	// routed has one entry per IP version. If a VIP of that version lacks a default route, the entry maps the first
+	// such VIP to false. Otherwise it maps one of the VIPs to true.
 	routed map[netip.Addr]bool
 	// probeTargets lists addresses that other nodes can probe in the networks of UplinkTargets.announce. They belong to
 	// this host and its neighbours.
@@ -367,8 +367,8 @@ func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr
 	})
 	p.status.probeTargets = append(p.status.probeTargets, g.probeTargets()...)
 	if g.silent {
-		// Publish more probe targets. This node may be the only neighbour that a peer knows, and the peer could then
-		// not confirm the fault.
+		// Publish more probe targets. If this node were the only neighbour that a peer knows, the peer would have
+		// nothing else to probe, and could not confirm this node's fault.
 		known := slices.DeleteFunc(p.neighbours(link, resolved), netip.Addr.IsLinkLocalUnicast)
 		p.status.probeTargets = append(p.status.probeTargets, known[:min(len(known), maxHosts/2)]...)
 		return passed, silenceError{fmt.Errorf("no host responds on %s", name), g.failed}

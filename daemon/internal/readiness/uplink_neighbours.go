@@ -22,9 +22,9 @@ const (
 	// An interface that receives this many unicast packets per second works, whatever happens to the probes.
 	workingRate = 100
 
-	// If a reply arrives only after doubtProbes consecutive probes, the check does not count as passed for doubtFor.
-	// Another node may have lost more probes in the same outage, and this node must not confirm its fault before it has
-	// measured again.
+	// If doubtProbes consecutive probes were needed to get a reply, there was a short outage. For the next doubtFor,
+	// the check then does not count as passed. Another node may have lost more probes in the same outage, and this node
+	// must not confirm that node's fault before that node has measured again.
 	doubtFor, doubtProbes = time.Second, 3
 
 	slowAfter = 10 * time.Second // after this much silence, probe only every slowEvery, since probes are broadcasts

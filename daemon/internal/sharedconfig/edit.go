@@ -64,9 +64,9 @@ type Attempt struct {
 	err     error  // the error from Commit or Lock
 }
 
-// Edit calls try with the newest revision, and calls it again if another edit commits first. try derives a text from
-// Head, and then calls Commit, Lock or neither. If one of these fails, or if Commit succeeds, Edit ignores the error
-// that try returns.
+// Edit calls the function try with the newest revision, and calls it again if another edit commits first. try derives a
+// text from Head, and then calls Commit, Lock or neither. Edit ignores the error that try returns if Commit was called,
+// or if Lock has failed.
 func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error) (Result, error) {
 	if err := r.checkQuorum(ctx); err != nil {
 		return Result{}, err
@@ -233,7 +233,7 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 // awaitTurn waits until nothing blocks an attempt, and returns a view of the store without the head's text.
 func (e *editor) awaitTurn(ctx context.Context) (view, error) {
 	for {
-		own := e.r.opts.Local() // taken before the read, so that an older head means that the store lost data
+		own := e.r.opts.Local() // taken before the read: if the head is then older, the store has lost data
 		v, err := e.r.readKeys(ctx)
 		if err != nil {
 			return v, err

@@ -115,9 +115,9 @@ func (r *Replica) tendFileKeys(ctx context.Context, v view) {
 	}
 }
 
-// rewrap encrypts the file sets' keys with this node's secrets. If all is false, it does so only for keys that one of
-// the secrets cannot decrypt. The node already knows the key of the set that it runs, so it needs no old secret for
-// that one.
+// rewrap encrypts the file sets' keys with this node's secrets. If all is false, it rewraps a key only if some current
+// secret cannot decrypt it. The node already knows the key of the file set that it is running, so it can rewrap that
+// key without an old secret.
 func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	to, found, err := r.get(ctx, clientv3.OpGet(r.keys.fileKey(""), clientv3.WithPrefix()))
 	if err != nil {

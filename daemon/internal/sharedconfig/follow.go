@@ -140,7 +140,7 @@ func (f *follower) pause(err error) time.Duration {
 
 // compare brings the node or the store up to date, and reports the result.
 func (f *follower) compare(ctx context.Context) error {
-	own := f.opts.Local() // taken before the read, so that an older head means that the store lost data
+	own := f.opts.Local() // taken before the read: if the head is then older, the store has lost data
 	v, err := f.read(ctx)
 	if errors.Is(err, api.ErrNoStore) {
 		return errors.Join(err, f.create(ctx, own))

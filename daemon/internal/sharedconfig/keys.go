@@ -178,8 +178,8 @@ func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection
 	return to, nil, noQuorum(err)
 }
 
-// checkQuorum fails quickly if the store is known to lack a quorum. It still sends one request to be sure, because that
-// knowledge may be a few seconds old.
+// checkQuorum fails quickly if the store is known to lack a quorum. It still sends one request to be sure, because the
+// last check of the quorum may be a few seconds old.
 func (r *Replica) checkQuorum(ctx context.Context) error {
 	if !r.quorumLost() {
 		return nil

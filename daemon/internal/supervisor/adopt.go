@@ -149,10 +149,10 @@ const (
 // errGone means that the worker behind a control socket has exited.
 var errGone = errors.New("the worker has exited")
 
-// reach connects to a worker and opens its pidfd. If that fails, it kills the worker and returns errGone. It kills
-// because no worker's reply may prevent a supervisor from starting, and a refused connection does not prove that the
-// worker has exited. The exception is a worker of an unsupported version, which keeps running while reach returns
-// errForeign.
+// reach connects to a worker and opens its pidfd. If that fails, it kills the worker and returns errGone. An unusable
+// worker must not prevent the supervisor from starting, and it cannot just be ignored, because a refused connection
+// does not prove that it has exited. The exception is a worker of an unsupported version: it keeps running, and reach
+// returns errForeign.
 func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, err error) {
 	bounded, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()

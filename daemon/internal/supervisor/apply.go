@@ -255,8 +255,8 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 	}
 }
 
-// killDissenters handles adopted workers that reject this supervisor's first configuration although another worker has
-// built it. It kills them, because lbd could not start otherwise, and reports whether it did.
+// killDissenters kills the adopted workers that reject this supervisor's first configuration although another worker
+// has built it. If they stayed, lbd could not start. It reports whether it killed any.
 func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
 	sv.mu.Lock()
 	first := sv.update == sv.adopted

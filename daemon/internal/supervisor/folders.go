@@ -38,8 +38,9 @@ func SurveyFolders(p *folders.Policy, user string) folders.Survey {
 	return p.Survey(as)
 }
 
-// admitFolders checks the folders in u, and makes sure that the workers can read them before they get u. Only a folder
-// that u adds must be readable. An existing folder that has vanished must not prevent a start or a certificate renewal.
+// admitFolders checks the folders in u, and makes sure that the workers can read those folders before u is applied.
+// Only a folder that u adds must be readable. An existing folder that has vanished must not prevent a start or a
+// certificate renewal.
 func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
 	u.folders = folders.NewPolicy(u.Config, u.File)
 	s := SurveyFolders(u.folders, u.Config.Workers.User)

@@ -9,7 +9,8 @@ import (
 // A worker that gets too little CPU time still answers its pings, so it never counts as stuck, but all its clients wait.
 const (
 	lateAfter = 100 * time.Millisecond
-	// A worker counts as lagging once lagBegins of its last 16 pings were late, and until no more than lagEnds were.
+	// A worker starts to count as lagging when lagBegins of its last 16 pings were late. It stops counting as lagging
+	// when at most lagEnds of them were late.
 	lagBegins, lagEnds = 10, 4
 )
 

@@ -26,8 +26,9 @@ const (
 	endGrace         = 3 * time.Second // how long a worker may overrun its drain deadline
 )
 
-// retire makes workers that have stopped accepting hand over their connections, and linger with the rest. It also pairs
-// the workers from earlier drains again, because their receivers may be among those now leaving.
+// retire tells workers that have stopped accepting to hand over their connections, and to linger with those that cannot
+// move. It also finds new receivers for the workers of earlier drains, because their old receivers may be among the
+// workers now leaving.
 func (sv *Supervisor) retire(leaving []*worker) {
 	sv.mu.Lock()
 	earlier := slices.DeleteFunc(slices.Clone(sv.draining), func(w *worker) bool { return slices.Contains(leaving, w) || w.unresponsive })
@@ -72,8 +73,8 @@ func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 		if c != nil {
 			_, err = c.Quick(sv.ctx, control.OpDrain, request, nil, nil)
 		}
-		// Fall back on SIGTERM. It drains without lingering, so do not send it to a lingering worker that was merely
-		// slow to reply.
+		// Fall back on SIGTERM. The signal makes a worker drain without lingering, so do not send it to a lingering
+		// worker that was merely slow to reply.
 		if err != nil && sv.ctx.Err() == nil && (c == nil || c.Failure() != nil || linger <= timeout) {
 			w.signal(unix.SIGTERM)
 		}
@@ -109,8 +110,8 @@ func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 }
 
 // runFollow sends each new configuration to a lingering worker, so that updated revocation lists and removed listeners
-// apply to its connections too. No change waits for this worker or fails because of it. has is the worker's current
-// configuration, or nil if it runs an older one.
+// apply to its connections too. No change waits for this worker or fails because of it. The argument `has` is the
+// worker's current configuration, or nil if it runs an older one.
 func (sv *Supervisor) runFollow(w *worker, has *Update) {
 	for {
 		sv.mu.Lock()
@@ -247,8 +248,7 @@ func lacksQUICSockets(old [][]*worker, current *workerSet) bool {
 	return sockets > maxQUICSockets
 }
 
-// exceedsMemory reports whether the old and current workers together use more memory than the current set alone is
-// allowed.
+// exceedsMemory reports whether the old and current workers together exceed the memory limit of the current set.
 func exceedsMemory(leaving []*worker, current *workerSet) bool {
 	if current == nil {
 		return false

@@ -21,10 +21,12 @@ import (
 // errNoState means that every worker in the set has exited or fails to return what the adoption needs.
 var errNoState = errors.New("no worker returns its state")
 
-// recoverConfig fetches the configuration from the worker with the highest generation, since any committed generation
-// was persisted first. If that worker does not respond, it asks the next one. It returns nil without an error if
-// run_dir has no record of the configuration, and no worker is then started before the next Apply. Every error wraps
-// errNoState.
+// recoverConfig fetches the configuration from the worker with the highest generation. That is safe, because a
+// generation is persisted before any worker commits it. If that worker does not respond, recoverConfig asks the next
+// one.
+//
+// If run_dir has no record of the configuration, it returns nil without an error, and no worker is started before the
+// next Apply. Every error wraps errNoState.
 func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) (*Update, error) {
 	byGeneration := slices.Clone(current)
 	slices.SortStableFunc(byGeneration, func(a, b foundWorker) int { return cmp.Compare(b.hello.Generation, a.hello.Generation) })
@@ -137,9 +139,9 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	return nil
 }
 
-// countSlots returns the number of slots, which is at least least. It is higher if the slots of a larger previous
-// worker set have not been closed yet. Workers still hold those sockets open, so the kernel still assigns connections
-// to them.
+// countSlots returns the number of slots, with `least` as the minimum. The number is higher if the slots of a larger
+// previous worker set have not been closed yet. Workers still hold those sockets open, so the kernel still assigns
+// connections to them.
 func countSlots(have map[netip.AddrPort]map[int]int, least int) int {
 	slots := least
 	for _, fds := range have {

@@ -151,7 +151,7 @@ func (sv *Supervisor) launch(ctx context.Context, set *workerSet, index int) (*w
 		return nil, err
 	}
 	sv.mu.Lock()
-	if !w.gone() { // otherwise handleExit may have run already, and the position would never be vacant again
+	if !w.gone() { // if it is gone, handleExit may have run already, and nothing would vacate the position
 		set.positions[index].worker = w
 	}
 	sv.mu.Unlock()
@@ -182,8 +182,8 @@ func (sv *Supervisor) attach(ctx context.Context, w *worker) error {
 	return nil
 }
 
-// configure sends the sockets and the configuration to a worker. A new worker accepts no
-// connections before register has sent the state, and assignSlots the slots.
+// configure sends the sockets and the configuration to a worker. A new worker accepts no connections until register has
+// sent it the state and assignSlots has sent it its slots.
 func (sv *Supervisor) configure(ctx context.Context, w *worker, groups []*listen.Group, u *Update) error {
 	if err := sendSockets(ctx, w.conn, groups); err != nil {
 		return err

@@ -44,7 +44,7 @@ func sockets(groups []*listen.Group) (names []control.SocketName, fds []int) {
 // fetchSockets returns duplicates of all of a worker's listening sockets. It drops descriptors that are not such
 // sockets, and sockets that the worker sends twice.
 func fetchSockets(ctx context.Context, c *control.Conn) (map[control.SocketName]int, error) {
-	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // the worker could otherwise make the list endless
+	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // bounds a worker that sends an endless list
 	defer cancel()
 	out, seen := map[control.SocketName]int{}, map[uint64]bool{}
 	for from := 0; ; {

@@ -231,7 +231,8 @@ func listenControl(path string) (*os.File, error) {
 const startLogSize = 64 << 10
 
 // newStartLog returns the stderr for a starting worker. It is a fixed-size memory file, which the supervisor reads if
-// the start fails. A pipe would kill the worker when the reading supervisor exits.
+// the start fails. It is not a pipe, because writing to a pipe would kill the worker once the supervisor at the other
+// end has exited.
 func newStartLog() (*os.File, error) {
 	fd, err := unix.MemfdCreate("lbd-worker-start", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {

@@ -43,8 +43,8 @@ type totals struct {
 	Hosts   stats.Breakdown     `json:"hosts,omitzero"`
 }
 
-// Stats returns the sum of all workers' counters, including those of exited workers. Connections may be moving from
-// draining workers to the others at the time, so it reads the draining workers first in order to miss none.
+// Stats returns the sum of all workers' counters, including those of exited workers. It reads the draining workers
+// first, so that it does not miss a connection that is moving from a draining worker to another worker.
 func (sv *Supervisor) Stats() stats.Stats {
 	for _, some := range sv.drainingFirst() {
 		_ = each(some, func(w *worker) error {
@@ -140,8 +140,8 @@ func (sv *Supervisor) FailedRequests() []stats.FailedRequest {
 	return stats.LastFailures(all, stats.MaxFailedRequests)
 }
 
-// Connections lists or closes the client connections of all workers. It starts with the draining workers, so it misses
-// a connection that is being handed over only if that is in transit.
+// Connections lists or closes the client connections of all workers. It starts with the draining workers, so a
+// connection that is being handed over is missed only if it is in transit at that moment.
 func (sv *Supervisor) Connections(q stats.ConnectionQuery) stats.Connections {
 	var mu sync.Mutex // guards all
 	all := stats.Connections{Limit: q.Limit, List: []stats.Connection{}}
@@ -263,8 +263,8 @@ func (sv *Supervisor) saveStats() {
 	}
 }
 
-// restoreStats loads the counters that an earlier supervisor saved. The counters of workers that have exited since then
-// are added to the retired sum, and the other workers will report soon.
+// restoreStats loads the counters that an earlier supervisor saved. If a worker has exited since then, its counters are
+// added to the retired sum. The workers that are still running will soon report their own.
 func (sv *Supervisor) restoreStats(all []foundWorker) {
 	text, err := os.ReadFile(sv.totalsPath())
 	if err != nil {

@@ -170,8 +170,8 @@ const (
 	removeSlotsTimeout = 10 * time.Second
 )
 
-// runRemoveSlots closes the slots that a smaller set has no thread for. New connections
-// avoid them already, and other threads accept what waits there.
+// runRemoveSlots closes the slots for which a smaller set has no thread. New connections already avoid these slots, and
+// other threads accept the connections that are still queued there.
 func (sv *Supervisor) runRemoveSlots(set *workerSet) {
 	for end := time.Now().Add(removeSlotsTimeout); time.Now().Before(end); {
 		select {

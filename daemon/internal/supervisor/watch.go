@@ -278,8 +278,9 @@ func (sv *Supervisor) isDrainingWorker(w *worker) bool {
 	return w.phase == draining
 }
 
-// ping checks a worker, and returns how long it has been idle, or 0 if it needs frequent pings. It always does with
-// on-demand certificates, because a handshake that needs one waits until a ping collects the request.
+// ping checks a worker, and returns how long the worker has been idle, or 0 if it needs frequent pings. A worker with
+// on-demand certificates always needs frequent pings, because a handshake that lacks a certificate waits until a ping
+// collects the request.
 func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	ctx, cancel := context.WithTimeout(sv.ctx, pingTimeout)
 	defer cancel()
@@ -352,9 +353,9 @@ func (w *worker) exitsSoon() bool {
 	}
 }
 
-// stuckThreads reports which threads are stuck, given the time in ms since each event loop last ran. hangs is true if
-// one seems stuck for good, so that only ending the process would close its connections. This requires two pings in a
-// row, because a pause of the whole machine looks the same once.
+// stuckThreads reports which threads are stuck, given the time in ms since each event loop last ran. hangs is true if a
+// thread seems stuck for good, so that only ending the process would close its connections. That verdict needs two
+// pings in a row, because a single ping cannot tell a hung thread from a pause of the whole machine.
 func stuckThreads(ages []int64, before []bool) (stuck []bool, hangs bool) {
 	stuck = make([]bool, len(ages))
 	for i, ms := range ages {

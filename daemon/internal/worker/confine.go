@@ -129,8 +129,8 @@ var (
 	permittedIoctls = []uint32{unix.SIOCINQ, unix.SIOCOUTQ, unix.SIOCOUTQNSD, unix.TCGETS, unix.TIOCGWINSZ}
 )
 
-// rejectedOptions are the socket options that could make a listening socket drop connections. All workers share these
-// sockets, so the effect would outlast the worker that set it.
+// rejectedOptions are the socket options that could make a listening socket drop connections. All workers share the
+// listening sockets, so such an option would stay in effect after the worker that set it has exited.
 var rejectedOptions = []struct {
 	level uint32
 	names []uint32

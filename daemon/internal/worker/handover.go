@@ -173,7 +173,7 @@ func reserveBatch(server handoverServer, b batch, fds []int) (reply batchReply, 
 	var misaligned error
 	for i, text := range b.Connections {
 		h, n, err := proxy.DecodeHandover(text, fds)
-		if n == 0 && err != nil { // reject the rest too, which would get this entry's sockets
+		if n == 0 && err != nil { // reject the later entries too, or they would get this entry's sockets
 			misaligned = err
 		}
 		if err = cmp.Or(misaligned, err); err == nil {

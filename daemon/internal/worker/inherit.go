@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// controlListener opens the listening socket that the supervisor passed. listen(2) is
-// called again, because the kernel reports the last caller as the peer.
+// controlListener opens the listening socket that the supervisor passed. It calls listen(2) again, so that clients see
+// this worker as their peer: the kernel reports the last process that called listen.
 func controlListener() (*net.UnixListener, error) {
 	unix.CloseOnExec(control.FDControl)
 	if err := unix.Listen(control.FDControl, 16); err != nil {
