@@ -48,10 +48,11 @@ new certificate together with its key. If the command fails, no file has changed
 		}}, &a)
 }
 
-// readDraft reads a configuration and the files that it refers to. lbd lists those files, because the list depends on
-// its filters. The node may be compromised, so lbctl sends only files whose names also appear in the text, and does not
-// let a remote host choose the directory. If a file is missing or unreadable here, lbd keeps the content that it
-// already has.
+// readDraft reads a configuration and the files that it refers to. It asks lbd for the list of files, because the list
+// depends on lbd's filters.
+//
+// The node may be compromised, so lbctl sends only files whose names also appear in the text, and does not let a remote
+// host choose the directory. If lbctl cannot read a file, lbd keeps the content that it already has.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
 	d.Text, err = c.readDocument(file)
 	if err != nil {

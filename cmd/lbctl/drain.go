@@ -107,8 +107,8 @@ func (c *ctl) undrain(d drainable) *cobra.Command {
 	return ifMatchFlag(cmd, &a)
 }
 
-// awaitDrained waits until nothing is left. The counters are complete only once every worker has applied the drain, so
-// it resends the drain until they all have.
+// awaitDrained waits until no connection or request is left. The counters are complete only once every worker has
+// applied the drain, so it resends the drain until every worker has done so.
 func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied bool, limit time.Duration) error {
 	err := c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)

@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A request times out when the daemon has answered neither it nor a liveness probe for requestTimeout.
+// A request times out if, for requestTimeout, the daemon has answered neither the request nor a liveness probe.
 const (
 	requestTimeout = 2 * time.Minute
 	probeEvery     = 15 * time.Second

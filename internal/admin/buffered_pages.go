@@ -12,7 +12,7 @@ import (
 const (
 	maxHeld     = 64 << 20 // bytes in memory
 	pageTime    = 5 * time.Second
-	leastPerSec = 1 << 20 // minimum bytes per second of a client after pageTime
+	leastPerSec = 1 << 20 // bytes per second that a client must read once pageTime has passed
 )
 
 // bufferPages buffers each response in memory, and sends it after the handler has returned. A slow client then occupies

@@ -24,7 +24,8 @@ import (
 //go:embed dashboard
 var dashboardFiles embed.FS
 
-// PointStep is the time between two points. All nodes take their points at multiples of it.
+// PointStep is the time between two points. All nodes take their points at the same moments, namely at multiples of
+// PointStep.
 const PointStep = verdict.Step
 
 // Paths that only other nodes request, for their dashboards.

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// rejectOtherSites keeps other sites' web pages from reading admin.http through an operator's browser, which can reach
-// addresses that those sites cannot.
+// rejectOtherSites stops web pages from other sites from reading admin.http through an operator's browser. The browser
+// can reach addresses that those sites cannot reach themselves.
 //
 // On a loopback address, the Host must be an IP address or localhost. This stops DNS rebinding, because a site whose
 // name resolves to 127.0.0.1 sends its own name. On other addresses, host names are legitimate and cannot be checked.

@@ -13,9 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// Verdicts cannot be added up. Three nodes that each see two failures have no problem, but their cluster does. So nodes
-// send each other their recent traffic, and the node that was asked judges all of it. Only other nodes request
-// evidencePath and recentPath.
+// Verdicts cannot be added up. For example, two failures on each of three nodes are too few for any one node to report,
+// but six failures in the cluster are a problem. So nodes send each other their recent traffic, and the node that was
+// asked judges all of it. Only other nodes request evidencePath and recentPath.
 const (
 	statusPath   = "/v1/status"
 	evidencePath = "/verdict/status"

@@ -7,9 +7,9 @@ import (
 	"sort"
 )
 
-// AddressSet is an immutable set of backend addresses. It holds their 64-bit hashes in ascending order, so comparing two sets, or
-// sending one to a worker, is a pass over a few bytes per backend. With 10 000 backends, doing that with a map took most of
-// the CPU time that a change costs.
+// AddressSet is an immutable set of backend addresses. It holds their 64-bit hashes in ascending order. Comparing two
+// sets, or sending one to a worker, therefore touches only 8 bytes per backend. With a map and 10 000 backends, these
+// two operations took most of the CPU time of a change.
 type AddressSet []byte
 
 const hashSize = 8

@@ -20,8 +20,8 @@ import (
 //	a backup is up                      the backups
 //	otherwise                           the busy and the ejected ones, which may still respond
 //
-// A backend that has no check result yet counts as up only if no other backend is up or busy, and the pool does not
-// depend on backend roles (Policy.AwaitsCheck).
+// A backend that has no check result yet counts as up only under two conditions: no other backend is up or busy, and
+// the pool does not depend on backend roles (Policy.AwaitsCheck).
 //
 // Select is pure, and takes linear time.
 func Select(p Policy, backends []Backend) Selection {

@@ -21,7 +21,9 @@ func EditedRoutes(before, after *config.Config) map[string]Edit {
 		}
 	}
 	edits := map[string]Edit{}
-	firstOfLater := map[string]int{} // for each host, the lowest new position among the routes that used to come later
+	// For each host, firstOfLater holds the lowest position in the new order among the routes that came later in the
+	// old order.
+	firstOfLater := map[string]int{}
 	for _, r := range slices.Backward(before.Routes) {
 		var edit Edit
 		for _, s := range selectorsOf(r) {

@@ -209,9 +209,9 @@ func (h *History) Changed(text string, edits map[string]Edit) {
 	}
 }
 
-// Report describes the traffic up to the last reading. inService maps the backends to judge to their value of
-// Backend.Bound. Other backends already have a problem, or an operator has excluded them. pools maps each route to its
-// pool.
+// Report describes the traffic up to the last reading. The keys of inService are the backends to judge, and each value
+// becomes that backend's Backend.Bound. The remaining backends already have a problem, or an operator has excluded
+// them. pools maps each route to its pool.
 func (h *History) Report(node string, inService map[lb.BackendID]bool, pools map[string]string) *Report {
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes),
 		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},

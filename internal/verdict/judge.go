@@ -69,7 +69,7 @@ func (r *Report) problems() []api.Problem {
 		r.overloadedPools(), r.limits())
 }
 
-// failingSubjects returns the subjects and kinds of the problems to whose counts a node contributes.
+// failingSubjects returns the subject and kind of each problem that this node's failed requests count towards.
 func (r *Report) failingSubjects() map[[2]string]bool {
 	failing := map[[2]string]bool{}
 	for i := range r.Failures {

@@ -32,8 +32,8 @@ func (t tally) isHigh() bool {
 	return t.failed >= minFailures && t.share() >= minFailedShare || t.failed >= fewFailures && t.share() >= 1.0/3
 }
 
-// outlasts reports whether the problem in t still holds, given the newest requests. It ends once so many requests have
-// succeeded without a failure that, at the old failure rate, a few would have failed.
+// outlasts reports whether the problem in t still holds, given the newest requests. The problem ends after an unbroken
+// run of successes. The run must be long enough that, at the old failure rate, a few of its requests would have failed.
 func (t tally) outlasts(newest tally) bool {
 	return newest.failed > 0 || newest.requests*t.share() < fewFailures
 }

@@ -45,9 +45,9 @@ const (
 	maxNoteAge = 30 * time.Minute
 )
 
-// replaced detects that one outcome has taken the place of another, such as cache misses replacing hits. It returns the
-// number of bands for which usual has been below a tenth of its steady rate while instead made up for it, and that
-// steady rate.
+// replaced detects that one outcome has taken the place of another, such as cache misses replacing hits. The counts in
+// `usual` must have fallen below a tenth of their steady rate, while the counts in `instead` made up the difference. It
+// returns for how many bands that has been so, and the steady rate.
 func (r *Report) replaced(usual, instead *Counts) (length int, rate float64) {
 	if instead.newest() >= minuteBands {
 		return 0, 0

@@ -61,9 +61,9 @@ func (r *Report) rejections() (all []api.Problem) {
 	return all
 }
 
-// mismatch scores how badly a failure explains a victim's outage; the lowest score wins. There may be several
-// candidates, because a scanner can start at the same time as a fault. Rejections on the victim's own route are
-// preferred, and then those whose number is closest to the number of requests that the victim used to serve.
+// mismatch scores how poorly a failure explains a victim's outage, so the lowest score wins. There may be several
+// candidates, because a scanner can start at the same time as a fault. Rejections on the victim's own route score best.
+// Next come the rejections whose number is closest to the number of requests that the victim used to serve.
 func (r *Report) mismatch(f *Failure, o outage) float64 {
 	served := r.Routes[o.victim].Served
 	expected := max(r.expected(&served, o.bands), 1)
@@ -185,14 +185,15 @@ func (r *Report) changeAround(n int) string {
 	return ""
 }
 
-// displacement finds the moment since which a route with steady traffic has served at most half as much, while about as
-// many requests were rejected instead. This needs no edit of the route. For example, the backends may have received a
+// displacement looks for a route with steady traffic whose served requests have been replaced by rejections. It finds
+// the moment since which the route has served at most half its usual traffic, while the missing requests are roughly
+// matched by rejections. This can happen without an edit of the route. For example, the backends may have received a
 // bad release, or a JWT issuer may have changed its keys.
 func (r *Report) displacement(f *Failure, victim string, onsets []int) (best outage) {
 	if len(onsets) == 0 {
 		return best
 	}
-	const maxRepeats = 5 // clients retry rejected requests, but far more rejections than this have another source
+	const maxRepeats = 5 // clients retry, but far more rejections per lost request must have another source
 	route, highest := r.Routes[victim], 0.0
 	served := &route.Served
 	if victim != f.Cause.Route { // the victim no longer sees them at all

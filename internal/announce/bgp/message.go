@@ -60,8 +60,9 @@ func (s *Session) updates(f bgp.Family, prefixes []netip.Prefix, hop netip.Addr)
 	for part := range slices.Chunk(prefixes, prefixesPerUpdate) {
 		attributes := s.attributes()
 		if hop.Is6() {
-			// The library sends the second next hop only if it is link-local. A link-local address is then also used in
-			// place of the global one, because the format requires both (RFC 2545, section 3).
+			// The library sends the second next hop only if it is link-local. So passing hop twice sends a global
+			// address once, and a link-local address twice. The format requires a link-local next hop to follow a first
+			// one (RFC 2545, section 3).
 			reach, _ := bgp.NewPathAttributeMpReachNLRI(f, nlri(part), hop, hop)
 			all = append(all, bgp.NewBGPUpdateMessage(nil, append(attributes, reach), nil))
 			continue

@@ -26,8 +26,8 @@ const (
 const conflictEvent = "vip.conflict"
 
 // pauses are the delays between the first announcements of a VIP, which are repeated because one may be lost. The
-// second pause ends after a dead owner's programs have stopped replying (LOOPS_FAILED_AFTER in bpf/resolve.h). The last
-// ends after a live owner has stopped.
+// second pause ends after the programs of a dead previous owner have stopped replying (LOOPS_FAILED_AFTER in
+// bpf/resolve.h). The last pause ends after a live previous owner has stopped replying.
 var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
 
 // claims decides for which VIPs this node probes, replies and sends announcements. It uses

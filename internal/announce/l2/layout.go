@@ -38,8 +38,8 @@ func networksOf(addresses []netip.Prefix) (networks []netip.Prefix) {
 	return networks
 }
 
-// setNetworks replaces the networks of a link. If an IP version has none left, its old ones stay, so
-// that their VIPs do not move to other networks while an interface lacks its addresses.
+// setNetworks replaces the networks of a link. If the link has no network left for an IP version, it keeps its old
+// networks of that version. This stops VIPs from moving to other networks while an interface lacks its addresses.
 func (l *link) setNetworks(now []netip.Prefix) {
 	l.missing = false
 	l.networks = append(slices.DeleteFunc(l.networks, func(p netip.Prefix) bool { return hasVersion(now, p.Addr()) }), now...)
@@ -60,10 +60,11 @@ func (y *layout) homes(vip netip.Addr) (homes []*link) {
 	return homes
 }
 
-// candidates returns the links that have the most specific network containing vip. If no link has such a network, every
-// link is a candidate, because a router may route the VIP to a link that has no address in its network. The exception
-// is when the VIP belongs to another interface's network, or might belong to a missing interface. Links that have other
-// networks of the same IP version are then ruled out.
+// candidates returns the links that have the most specific network containing vip. If no link's network contains vip,
+// every link is a candidate, because a router may route the VIP to a link that has no address in the VIP's network.
+//
+// There is one exception. If the VIP belongs to another interface's network, or might belong to a missing interface,
+// then links with a different network of the same IP version are not candidates.
 func (y *layout) candidates(vip netip.Addr) (found []*link) {
 	best := -1
 	for _, l := range y.links {
