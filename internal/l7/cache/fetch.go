@@ -109,7 +109,7 @@ const (
 	// one that failed.
 	retryStaleAfter = 2 * time.Second
 	// storeWait is how long a body waits for memory in the store. sharedStoreWait applies instead if the body has
-	// several readers, because each of them would otherwise need its own fetch.
+	// several readers, because giving up would force each reader to start its own fetch.
 	storeWait       = 250 * time.Millisecond
 	sharedStoreWait = 5 * time.Second
 	storeTick       = 5 * time.Millisecond
@@ -393,9 +393,9 @@ func (f *fetch) Room() int {
 	return loop.MaxIO
 }
 
-// Buffered returns more than engine.HighWater to pause the backend. For a relayed response, it reports whether the
-// client's exchange is paused rather than how full the client's connection is, because only that exchange resumes the
-// fetch.
+// Buffered returns more than engine.HighWater to pause the backend. For a relayed response, the result depends on
+// whether the client's exchange is paused, not on how full the client's connection is. The reason is that only that
+// exchange resumes the fetch.
 func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
 	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:

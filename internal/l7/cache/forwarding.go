@@ -13,10 +13,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Backends build links and redirects from forwarding fields such as X-Forwarded-Port and X-Forwarded-Prefix, and do not
-// list them in Vary. A trusted proxy passes on the fields that it does not set itself, so any client can choose their
-// values. They must therefore be part of the cache key. The client's address is left out, because otherwise no two
-// clients would share a response.
+// Backends build links and redirects from forwarding fields such as X-Forwarded-Port and X-Forwarded-Prefix, but do not
+// list these fields in Vary. A trusted proxy passes on the fields that it does not set itself, so any client can choose
+// their values. The fields must therefore be part of the cache key. The client's address is left out, because with it
+// in the key no two clients would share a response.
 
 // appendForwarding appends the digest of the forwarding fields that the backend gets. It appends
 // nothing if the client has sent none that selects the response.
@@ -53,8 +53,8 @@ func (r *Reader) appendPort(key []byte) []byte {
 	return strconv.AppendUint(append(key, "\x00port="...), uint64(port), 10)
 }
 
-// appendSelecting appends the parts of a forwarding field that select the response, and that no other
-// part of the key has. It appends nothing for other fields.
+// appendSelecting appends the parts of a forwarding field that can affect the response and are not yet in the key. It
+// appends nothing for other fields.
 func (r *Reader) appendSelecting(dst []byte, f l7.Field) []byte {
 	switch s := &r.x.Session; {
 	case !httpfield.IsForwarded(f.Name) && !httpfield.IsFromProxy(f.Name) && !isURLField(f.Name):
@@ -107,7 +107,7 @@ func isAddress(text string) bool {
 	return ok && !strings.Contains(text, "%")
 }
 
-// isAddressField reports whether a forwarding field has the address of the client. In others, such as
+// isAddressField reports whether a forwarding field carries the client's address. In other fields, such as
 // X-Forwarded-Server, an address may become the host of a link.
 func isAddressField(name string) bool {
 	for _, end := range [...]string{"-for", "ip", "ipv6", "-addr", "forwarded"} {
@@ -118,8 +118,8 @@ func isAddressField(name string) bool {
 	return false
 }
 
-// urlFields are fields from which frameworks read the scheme or the path of the client's URL. Unlike
-// those of httpfield.IsFromProxy, the proxy forwards them from all clients.
+// urlFields lists fields from which frameworks read the scheme or the path of the client's URL. The proxy forwards
+// these fields from all clients, unlike the fields that httpfield.IsFromProxy matches.
 var urlFields = httpfield.ByLength("x-scheme", "x-url-scheme", "front-end-https", "x-script-name", "x-original-uri")
 
 func isURLField(name string) bool {

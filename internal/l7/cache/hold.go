@@ -11,16 +11,16 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A response that has begun must not depend on eviction, because the backend may not send the same
-// bytes again. So a request pins all slices that it needs before it sends the head, and those of a
-// running fetch as they arrive. It releases each one when the client has it. If slices are missing,
-// the request loads them first, fetches the whole response again, or passes.
+// A response that has begun must not be broken by eviction, because the backend may not send the same bytes again. So
+// before a request sends the head, it pins all the slices that it needs. Slices from a running fetch are pinned as they
+// arrive. Each slice is released once the client has received it. If slices are missing, the request loads them first,
+// fetches the whole response again, or passes.
 //
-// Only two kinds of responses load slices after their head, because their first byte would take too
-// long otherwise: long ranges, and large files on a disk. Both need a strong validator.
+// Only two kinds of responses load slices after their head: long ranges, and large files on a disk. Loading all their
+// slices first would delay the first byte too long. Both need a strong validator.
 //
-// A fetch follows its fastest reader, so the pins of a slower one need a bound of their own (pinsEnough).
-// Beyond it, that reader gets the slices that are still stored, and fetches the rest for itself.
+// A fetch keeps pace with its fastest reader, so a slower reader could pin more and more slices. pinsEnough sets a
+// limit. Beyond that limit, the slower reader gets the slices that are still stored, and fetches the rest for itself.
 
 const (
 	// maxPreload and maxDiskPreload limit how many slices a request loads from the backend and from a disk,
@@ -99,9 +99,9 @@ func (r *Reader) hold() (missing bool) {
 	return false
 }
 
-// pinsEnough reports whether a request that lags behind another reader should stop pinning pieces for now. It should if
-// its client has used up its share of the memory, or if the pinned bytes exceed the limit and a validator would let the
-// request fetch the rest later.
+// pinsEnough reports whether a request that lags behind another reader should stop pinning pieces for now. It returns
+// true if the client has used up its share of the memory. It also returns true if the pinned bytes exceed the limit,
+// provided that a validator lets the request fetch the rest later.
 func (r *Reader) pinsEnough() bool {
 	b := &r.Body
 	pinned := b.held.at - b.offset
@@ -248,9 +248,9 @@ func (r *Reader) resumable() bool {
 	return r.Body.length >= 0 && r.combinable() && httpfield.EqualFold(l7.Header(r.fields).Get("accept-ranges"), "bytes")
 }
 
-// signalFetch renews the leases with which the request keeps the fetch of its body running, or pauses that fetch. A
-// fetch that is ahead of all readers is paused if the pinned bytes would otherwise grow without bound: when the body
-// has outgrown the limit, or the client has used up its share of the memory.
+// signalFetch renews the leases that keep the fetch of the request's body running, or pauses that fetch. A fetch that
+// is ahead of all readers is paused in two cases: the body has outgrown the limit, or the client has used up its share
+// of the memory. Without the pause, the pinned bytes would grow without bound.
 func (r *Reader) signalFetch() {
 	b, l := &r.Body, r.thread.Loop
 	if !b.active || b.lost || b.held.done || b.Object.State() != cachestore.Filling {

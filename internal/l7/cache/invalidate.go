@@ -79,8 +79,8 @@ func (r *Reader) invalidateRouted(target string) {
 	}
 }
 
-// invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, a
-// backend may write the URL that it gets or the one that clients request, so both readings count.
+// invalidateLocations invalidates the URLs in Location and Content-Location. If filters edit requests, the backend may
+// write a URL either as it receives it or as clients request it. So both forms are invalidated.
 func (r *Reader) invalidateLocations(h l7.Header) {
 	x, req := r.x, r.x.Session.Request
 	scheme := x.Session.Scheme()
@@ -127,7 +127,7 @@ func (r *Reader) awaitsInvalidation() bool {
 	return true
 }
 
-// MaxInvalidatedWaits is how many fetches of other requests are invalidated before a request stops waiting.
+// A request stops waiting for other requests' fetches once MaxInvalidatedWaits of those fetches have been invalidated.
 const MaxInvalidatedWaits = 2
 
 // keepsBeingInvalidated reports whether invalidations keep removing the responses that the request waits for. Each fetch then

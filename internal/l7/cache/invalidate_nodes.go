@@ -16,9 +16,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// With cache.share, all live members get the invalidations of a node, also those that drain. The
-// outbox of the store keeps the names until each node has confirmed them, so a node that was unreachable
-// catches up. A copy from an owner that lags is rejected, see cachestore.Store.PurgedSince.
+// With cache.share, a node sends its invalidations to all live members, including draining ones. The store's outbox
+// keeps the names until each node has confirmed them, so a node that was unreachable catches up. If an owner has not
+// yet applied an invalidation, its copy of the response is rejected; see cachestore.Store.PurgedSince.
 
 const (
 	methodInvalidate = "INVALIDATE"
