@@ -97,9 +97,12 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 	if lc.state.reverted != nil {
 		lc.host.event(lb.Event{Kind: "config.reverted", Subject: first.name().String(), Detail: action})
 	}
+	owner := "the " + string(first.owner)
+	if first.owner == datadir.OwnedShared {
+		owner = sharedConfigName
+	}
 	lc.host.event(lb.Event{
-		Kind: "config.start", Subject: first.name().String(), Detail: "the " + string(first.owner) +
-			" configures listeners, routes, pools and services",
+		Kind: "config.start", Subject: first.name().String(), Detail: owner + " configures listeners, routes, pools and services",
 	})
 	return nil
 }
