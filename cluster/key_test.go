@@ -16,7 +16,7 @@ func TestParseKeys(t *testing.T) {
 		{"too short", one[2:], "line 1: a key is 64"},
 		{"too long", one + "ab", "line 1: a key is 64"},
 		{"not hexadecimal", "\n" + strings.Repeat("xy", 32), "line 2: a key is 64"},
-		{"three", one + "\n" + two + "\n" + one, "line 3: a third key"},
+		{"three", one + "\n" + two + "\n" + one, "line 3: the file has a third key"},
 	} {
 		keys, err := ParseKeys([]byte(test.file))
 		if test.err == "" {

@@ -31,7 +31,7 @@ type Config struct {
 	// header unchanged.
 	Trace *TraceSettings `key:"trace"`
 	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
-	// other clients.
+	// other clients. A plain list is short for `from`.
 	Trusted TrustedProxies `key:"trusted"`
 	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `key:"proxy_headers"`
@@ -113,8 +113,8 @@ type Cache struct {
 	// credentials that are not in `key`.
 	// From 0s to 720h.
 	TTL time.Duration `key:"ttl"`
-	// If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at
-	// most a day.
+	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
+	// that date, but at most a day.
 	Heuristic bool `key:"heuristic"`
 	// When the cache may serve stale responses. A response's own directives for this take precedence. These settings
 	// do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
@@ -403,8 +403,8 @@ type WorkerSettings struct {
 	// Default: true.
 	RecordLayer *bool `key:"record_layer"`
 	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
-	// nodes, and selects each connection's thread by its receive queue. It does either only if the host's layout allows
-	// an equal share for each.
+	// nodes, and selects each connection's thread by its receive queue. It takes each of these steps only if the host's
+	// layout gives every process or thread an equal share.
 	// Default: true.
 	Locality *bool `key:"locality"`
 }
@@ -596,8 +596,8 @@ type Limits struct {
 	// From 256B to 1MiB. Default: 16KiB.
 	URI setting.Bytes `key:"uri"`
 	// Minimum transfer rate of request and response bodies, in bytes per second. A client is disconnected if it reads
-	// more slowly for 30 s, or sends more slowly for its route's `timeout.idle`. With `off`, only a client that
-	// transfers nothing is disconnected.
+	// below this rate for 30 s, or sends below it for as long as its route's `timeout.idle`. With `off`, only a client
+	// that transfers nothing is disconnected.
 	// From 0B to 1MiB. 0B means `off`. Default: 256B.
 	BodyRate *setting.Bytes `key:"body_rate"`
 	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
@@ -729,16 +729,16 @@ type Listener struct {
 	// after 1m without a packet. Default: 75s for HTTP/1, and 5m for HTTP/2 and HTTP/3.
 	// From 1s to 24h.
 	KeepaliveTimeout time.Duration `key:"keepalive_timeout"`
-	// Time within which a client must send all headers of a request. For the first HTTP/1 request, it starts when the
-	// connection opens, or when the TLS handshake ends. The handshake has its own limit of 10s. Default: 10s.
+	// Time within which a client must send all headers of a request. For the first HTTP/1 request, the time starts when
+	// the connection opens, or when the TLS handshake ends. The handshake has its own limit of 10s. Default: 10s.
 	// From 1s to 1h.
 	HeadTimeout time.Duration `key:"head_timeout"`
 	// Clients that receive interim responses such as 103 Early Hints. `h2` selects only HTTP/2 clients, because some
 	// HTTP/1 clients mistake a 103 for the final response.
 	// Values: h2, all, off. Default: h2.
 	EarlyHints string `key:"early_hints"`
-	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because
-	// this looks the same as a client that has left. `serve` sends the response.
+	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because a
+	// client that has left looks exactly the same. `serve` sends the response.
 	// Values: abort, serve. Default: abort.
 	HalfClose string `key:"half_close"`
 	// TCP congestion control for new connections, such as `cubic`. `auto` selects BBR if the kernel permits it, and
@@ -802,8 +802,9 @@ type Pool struct {
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	// From 0s to 1h.
 	SlowStart time.Duration `key:"slow_start"`
-	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first;
-	// without backups, it uses all backends, healthy or not. This protects the healthy ones from overload.
+	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first. If
+	// there are no backups, it uses all backends, healthy or not. This protects the remaining healthy backends from
+	// overload.
 	// 0% means `off`.
 	Panic setting.Share `key:"panic"`
 	// Active health check. Default: none, and every backend counts as healthy.
@@ -842,7 +843,8 @@ type Service struct {
 	// addresses and ports.
 	// Values: client.
 	Affinity string `key:"affinity"`
-	// How long after its last packet a client keeps its backend, even if the pool changes. It needs `affinity: client`.
+	// How long a client keeps its backend after its last packet, even if the pool changes. This key needs `affinity:
+	// client`.
 	// From 1s to 18h. Default: 5m.
 	AffinityTimeout time.Duration `key:"affinity_timeout"`
 	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends. Default: 30s for
@@ -853,8 +855,8 @@ type Service struct {
 	// Required.
 	Pool string `key:"pool"`
 	// What to do with IP fragments. `drop` discards them. `hash` accepts them, and all flows from a client then go to
-	// one backend. With `hash`, no other service of the same protocol may share the address. The exception is UDP
-	// services that all have the same `pool` and the same `forward`, which must not be `nat`.
+	// one backend. With `hash`, no other service of the same protocol may share the address. As an exception, UDP
+	// services may share it if they have the same `pool` and the same `forward`, and do not use `nat`.
 	// Values: drop, hash. Default: drop.
 	Fragments string `key:"fragments"`
 }
@@ -960,9 +962,9 @@ type BanRule struct {
 	// Duration of the ban.
 	// From 1s to 720h. Default: 10m.
 	For time.Duration `key:"for"`
-	// Largest share of the active clients that the rule may ban. If more would be banned, the site is probably at
-	// fault, so the rule lifts its recent bans and pauses for 10 minutes. It never pauses for fewer than 5 clients, or
-	// with 100%.
+	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
+	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. The rule never pauses
+	// because of fewer than 5 clients, or if the value is 100%.
 	// Default: 25%.
 	MaxBanned *setting.Share `key:"max_banned"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
@@ -1051,7 +1053,7 @@ type ServerTLS struct {
 	// connections that use revoked certificates.
 	ClientCRL string `key:"client_crl"`
 	// Reject handshakes whose server name (SNI) matches no certificate. A client without SNI is then accepted only if
-	// the listener has a certificate for its own IP address.
+	// one of the certificates names the listener's IP address.
 	StrictSNI bool `key:"strict_sni"`
 	// Oldest TLS version that clients can use.
 	// Values: 1.2, 1.3. Default: 1.2.
@@ -1067,8 +1069,8 @@ type ServerTLS struct {
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, a
-	// POST that is not retried and a request for an event stream can take 10m.
+	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, two
+	// kinds of requests can take 10m: POSTs that are not retried, and requests for event streams.
 	// From 1ms to 24h. Default: 60s.
 	Request time.Duration `key:"request"`
 	// Time until the response headers arrive, in an attempt that can still be retried. `retry.on` must contain
@@ -1162,11 +1164,12 @@ type Retry struct {
 type Promote struct {
 	// Pool in the split that runs the new release. Default: the one with the lower weight.
 	Canary string `key:"canary"`
-	// Name of the release that the canary runs. Changing it restarts the steps. Without a name, a change to the
-	// canary's `backends` or `discover` restarts them.
+	// Name of the release that the canary runs. Changing it restarts the steps. If no name is set, the steps restart
+	// when the canary's `backends` or `discover` changes.
 	Release string `key:"release"`
-	// Shares of the requests that the canary gets, step by step, on its way to 100%. It starts at its weight in the
-	// split, and skips steps that are not above that.
+	// Shares of the requests that the canary gets, step by step, on its way to 100%. The canary starts with the share
+	// that its weight in the split gives it, and takes only the steps above that share. For example, a canary that
+	// starts at 20% skips a step of 10%.
 	// Default: 10%,25%,50%.
 	Steps []setting.Share `key:"steps"`
 	// Minimum duration of a step.
@@ -1293,8 +1296,8 @@ type PoolLimits struct {
 	// streams.
 	// From 1 to 1000000. Default: 1024.
 	PerBackend int `key:"per_backend"`
-	// How long a request waits when a limit is reached, before it gets a 503. When an outage begins, requests also wait
-	// for a backend to return, until the outage has lasted this long.
+	// How long a request waits when a limit is reached, before it gets a 503. During an outage, requests also wait for
+	// a backend to return, but only until the outage has lasted this long.
 	// From 0s to 5m. Default: 10s.
 	Wait *time.Duration `key:"wait"`
 	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
@@ -1351,8 +1354,8 @@ type Check struct {
 	Method string `key:"method"`
 	// Text that the first 64 KiB of the response body must contain, for `http`.
 	Body string `key:"body"`
-	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"` it is also the
-	// server name, for all checks with TLS. Default: the backend's name or address.
+	// Host header of the request, for `http` and `grpc`. In a pool with `tls.server_name: "{host}"`, every check with
+	// TLS also uses this value as the server name. Default: the backend's name or address.
 	Host string `key:"host"`
 	// Additional request headers, for `http` and `grpc`. Diffs and reports do not show their values.
 	Headers map[string]string `key:"headers"`
@@ -1382,8 +1385,8 @@ type Check struct {
 	// quarter of `interval`, at least 100ms.
 	// From 100ms to 1h.
 	Fast time.Duration `key:"fast"`
-	// Time after which a check without a result fails. If the backend had accepted the connection, it counts as busy
-	// instead of down.
+	// Time after which a check without a result fails. A backend that accepted the connection before the timeout counts
+	// as busy instead of down.
 	// From 10ms to 1m. Default: 1s.
 	Timeout time.Duration `key:"timeout"`
 	// Successful checks in a row after which a backend is healthy.
@@ -1401,10 +1404,11 @@ type Check struct {
 // OutlierPolicy decides when a backend is ejected because its requests fail.
 type OutlierPolicy struct {
 	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. With `max_ejected:
-	// 100%`, this many failures in a row always eject it, and failed connections count too.
+	// 100%`, a backend is always ejected after this many failures in a row, and failed connections count too.
 	// From 1 to 10000. Default: 5.
 	Consecutive5xx int `key:"consecutive_5xx"`
-	// Time after which an ejected backend gets trial requests. It returns when three in a row succeed.
+	// Time after which an ejected backend gets trial requests. The backend returns to the pool when three in a row
+	// succeed.
 	// From 1s to 24h. Default: 15s.
 	Eject time.Duration `key:"eject"`
 	// Maximum share of backends that can be ejected at the same time. A pool with several backends can always eject
@@ -1501,8 +1505,8 @@ type BGPPeer struct {
 	// Time between two BFD packets. The router may ask for a longer one.
 	// From 50ms to 5s. Default: 300ms.
 	BFDInterval time.Duration `key:"bfd_interval"`
-	// Number of intervals without a BFD packet after which the router removes the routes. The supervisor can pause for
-	// one interval less than this without losing them.
+	// Number of intervals without a BFD packet after which the router removes the routes. For example, with 5 the
+	// supervisor can pause for 4 intervals without losing its routes.
 	// From 2 to 255. Default: 5.
 	BFDMultiplier int `key:"bfd_multiplier"`
 	// BGP communities to attach to the routes, such as `65000:100` or `65000:1:2`.

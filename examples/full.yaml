@@ -292,7 +292,7 @@ routes: # Rules that assign HTTP requests to pools
       - grpc_web: # Translate gRPC-Web requests from browsers to gRPC
       - cache: # Store responses and reuse them for later requests (HTTP cache)
           ttl: 10m # Lifetime of responses that do not state their own
-          heuristic: false # If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at most a day
+          heuristic: false # If a response states no lifetime, derive one from Last-Modified
           stale: # When the cache may serve stale responses
             revalidate: 30s # How long after its expiry a response is still served while the cache fetches a new one
             error: 1h # How long after its expiry a response is still served if the backend fails
@@ -632,7 +632,7 @@ services: # L4 services, by name: the kernel forwards their packets to backends,
     protocol: tcp
     forward: gue
     affinity: client # With `client`, all flows from one client address go to the same backend
-    affinity_timeout: 10m # How long after its last packet a client keeps its backend, even if the pool changes
+    affinity_timeout: 10m # How long a client keeps its backend after its last packet, even if the pool changes
     pool: resolvers
   dns-nat:
     bind: "192.0.2.10:5353"

@@ -22,7 +22,7 @@ type rule struct {
 }
 
 // TestEveryRuleHasABadFile wants each place that refuses something to be met by
-// a file of testdata/bad, or by a test that is named here.
+// Each rule must be triggered by a file in testdata/bad, or by a test that is named in elsewhere.
 func TestEveryRuleHasABadFile(t *testing.T) {
 	var golden strings.Builder
 	files, _ := filepath.Glob("testdata/bad/*.golden")
@@ -149,7 +149,14 @@ func siblings(n ast.Node) []ast.Expr {
 	return nil
 }
 
-func isWord(e ast.Expr) bool { l, ok := e.(*ast.BasicLit); return ok && l.Kind == token.STRING }
+// isWord reports whether e is a string literal, which may be wrapped over several lines.
+func isWord(e ast.Expr) bool {
+	if sum, ok := e.(*ast.BinaryExpr); ok {
+		return isWord(sum.X) && isWord(sum.Y)
+	}
+	l, ok := e.(*ast.BasicLit)
+	return ok && l.Kind == token.STRING
+}
 
 var verbs = regexp.MustCompile(`%+[a-z]`)
 

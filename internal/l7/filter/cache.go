@@ -17,8 +17,8 @@ type cacheSettings struct {
 	// `Cache-Control: public`. This lifetime does not apply to event streams, or to requests with cookies or
 	// credentials that are not in `key`.
 	TTL time.Duration `yaml:"ttl" range:"0s..720h"`
-	// If a response states no lifetime, derive one from Last-Modified: a tenth of the time since that date, but at
-	// most a day.
+	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
+	// that date, but at most a day.
 	Heuristic bool `yaml:"heuristic"`
 	// When the cache may serve stale responses. A response's own directives for this take precedence. These settings
 	// do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
