@@ -68,3 +68,11 @@ func TestFailuresKeepTheirOutput(t *testing.T) {
 		}
 	}
 }
+
+func TestASkippedScriptCountsUnderItsReason(t *testing.T) {
+	s := skips{}
+	s.add("cmd/lbctl", "TestRealDaemon/adopt", []string{"    testscript.go:609: WORK=/tmp/adopt\n", "        > [short] skip 'needs root'\n"})
+	if len(s["needs root"]) != 1 {
+		t.Errorf("got %q", s)
+	}
+}

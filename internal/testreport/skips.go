@@ -18,11 +18,16 @@ type skips map[string][]string
 // logLine matches the first line of a message of t.Log or t.Skip.
 var logLine = regexp.MustCompile(`^\s+\S+\.go:\d+: (.*)`)
 
+// scriptSkip matches the command with which a testscript skips itself. Such a test logs its whole script as one message.
+var scriptSkip = regexp.MustCompile(`^\s+> .*\bskip '(.*)'`)
+
 // add records a skipped test. The reason is the last message that the test logged.
 func (s skips) add(pkg, test string, output []string) {
 	message := "no message"
 	for _, line := range output {
 		if m := logLine.FindStringSubmatch(line); m != nil && m[1] != "" {
+			message = m[1]
+		} else if m := scriptSkip.FindStringSubmatch(line); m != nil {
 			message = m[1]
 		}
 	}
