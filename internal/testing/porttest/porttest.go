@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"os"
 	"sync"
 	"syscall"
 	"testing"
@@ -60,6 +61,7 @@ func Select() (int, error) {
 // isFree binds the port and releases it again. A child that another test forks meanwhile would hold a copy of the
 // socket until it has executed its program, and the port would seem taken, so forks wait.
 func isFree(port int) bool {
+	probePidfd()
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	address := fmt.Sprintf("127.0.0.1:%d", port)
@@ -75,3 +77,11 @@ func isFree(port int) bool {
 	c.Close()
 	return true
 }
+
+// probePidfd makes package os test whether the kernel has pidfds. It does so once per process, by forking a child
+// without taking syscall.ForkLock, so that must not happen while isFree has a socket open.
+var probePidfd = sync.OnceFunc(func() {
+	if self, err := os.FindProcess(os.Getpid()); err == nil {
+		_ = self.Release()
+	}
+})
