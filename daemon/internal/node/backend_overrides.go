@@ -42,7 +42,6 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	if err != nil || a.DryRun {
 		return err
 	}
-	n.event(overrideEvent(o, a.By))
 	return n.awaitNodes(ctx, receipt, o.Node)
 }
 
@@ -61,6 +60,9 @@ func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a
 		return none, nil
 	}
 	receipt, err := n.backends.Command(o, a.By)
+	if err == nil || errors.Is(err, datadir.ErrHanging) {
+		n.event(overrideEvent(o, a.By))
+	}
 	if err != nil {
 		return none, n.unsavedOverride(err)
 	}
@@ -82,6 +84,10 @@ func (n *Node) unsavedOverride(err error) error {
 		return fail(Busy, "cancel some of them", "%v", err)
 	}
 	n.unwritten(err)
+	if errors.Is(err, datadir.ErrHanging) {
+		return fail(Late, "check the disk", "the override is applied, but a restart may undo it, "+
+			"because the write to %s has not finished after %v", n.dataDir.Path, datadir.OverrideTimeout)
+	}
 	return because(err, Unwritable, datadir.WriteHint, "the override cannot be saved, so it was not applied")
 }
 

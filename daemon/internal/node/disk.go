@@ -1,12 +1,14 @@
 package node
 
 import (
+	"errors"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
+	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/api"
 )
 
@@ -79,23 +81,10 @@ const diskHangTimeout = 10 * time.Second
 // supervisor stops steering packets and then waits for its last writes, so a hanging write would stall the replacement.
 // A write that fails promptly is harmless here, because it delays nothing.
 func (n *Node) CheckDisk() error {
-	hangs := fail(NotReady, "check the disk, then repeat the command",
-		"a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskHangTimeout)
-	for end := time.Now().Add(diskHangTimeout); !n.diskTests.TryLock(); time.Sleep(diskHangTimeout / 100) {
-		if time.Now().After(end) {
-			return hangs
-		}
+	if err := n.diskTests.Do(diskHangTimeout, n.dataDir.Try); errors.Is(err, datadir.ErrHanging) {
+		n.unwritten(err)
+		return fail(NotReady, "check the disk, then repeat the command",
+			"a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskHangTimeout)
 	}
-	written := make(chan struct{})
-	go func() {
-		defer n.diskTests.Unlock()
-		_ = n.dataDir.Try() // only the time matters
-		close(written)
-	}()
-	select {
-	case <-written:
-		return nil
-	case <-time.After(diskHangTimeout):
-		return hangs
-	}
+	return nil
 }

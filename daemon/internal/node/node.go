@@ -102,7 +102,7 @@ type Node struct {
 	serving         chan struct{} // closed once the first configuration serves
 	stopped         chan struct{} // closed when run has ended
 	overrideChanges semaphore     // one change of the overrides at a time
-	overrideWriter  overrideWriter
+	overrideWriter  datadir.Writer
 	events          ring
 	stats           statsCache
 	snapshot        atomic.Pointer[Snapshot] // written by run, read by all; immutable
@@ -112,7 +112,7 @@ type Node struct {
 	// close descriptors. This ensures that no descriptor is closed while the datapath uses it.
 	sockets sync.Mutex
 
-	diskTests sync.Mutex // held during CheckDisk's write, so that at most one write hangs
+	diskTests datadir.Writer // runs the test writes of CheckDisk
 	config    *Lifecycle
 	purges    *purge.Purger // purges the HTTP cache
 	canaries  *canary.Controller

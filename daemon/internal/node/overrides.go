@@ -1,14 +1,11 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cirque-lb/lb"
@@ -46,15 +43,9 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 		return err
 	}
 	overrides.Backends = nil // package override saves them
-	var unsaved error
-	select {
-	case err := <-n.overrideWriter.start(n.dataDir, overrides):
-		if err != nil {
-			return n.unsavedOverride(err)
-		}
-	case <-time.After(overrideWriteTimeout):
-		unsaved = fail(Late, "check the disk", "the override is applied, but a restart would undo it, "+
-			"because the write to %s has not finished after %v", n.dataDir.Path, overrideWriteTimeout)
+	saveErr := n.overrideWriter.Do(datadir.OverrideTimeout, func() error { return n.dataDir.WriteOverrides(overrides) })
+	if saveErr != nil && !errors.Is(saveErr, datadir.ErrHanging) {
+		return n.unsavedOverride(saveErr)
 	}
 	err = n.do(func() {
 		n.overrides = overrides
@@ -62,30 +53,10 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 		n.updateListenerDrains() // now, not at the next tick, or a new drain could inherit an earlier one's state
 		n.event(e)
 	})
-	return cmp.Or(err, unsaved)
-}
-
-// overrideWriteTimeout is how long a drain waits for the disk. After that, the drain takes effect without being saved,
-// because a node whose disk hangs is exactly the node that an operator wants to drain.
-const overrideWriteTimeout = 5 * time.Second
-
-// overrideWriter saves the overrides in the background, so that a command need not wait for a hanging disk.
-type overrideWriter struct {
-	newest  atomic.Pointer[datadir.Overrides]
-	writing sync.Mutex
-}
-
-// start begins to save o, and returns a channel for the result. Writes that have queued up behind a hanging one all
-// save the newest overrides, so their order does not matter.
-func (w *overrideWriter) start(dir datadir.Dir, o datadir.Overrides) <-chan error {
-	w.newest.Store(&o)
-	done := make(chan error, 1)
-	go func() {
-		w.writing.Lock()
-		defer w.writing.Unlock()
-		done <- dir.WriteOverrides(*w.newest.Load())
-	}()
-	return done
+	if err == nil && saveErr != nil {
+		return n.unsavedOverride(saveErr)
+	}
+	return err
 }
 
 // overrideTimeout bounds how long a command waits for the workers. A busy worker applies an

@@ -251,7 +251,7 @@ func TestANodeWithAHangingDiskCanBeDrained(t *testing.T) {
 		t.Fatal(err)
 	}
 	err := n.DrainNode(t.Context(), "", true, api.ChangeOptions{})
-	if err == nil || !strings.Contains(err.Error(), "a restart would undo it") {
+	if err == nil || !strings.Contains(err.Error(), "a restart may undo it") {
 		t.Errorf("got the error %v, want one that says that the drain is not saved", err)
 	}
 	if n.Snapshot().Overrides.DrainSince.IsZero() {
@@ -260,6 +260,7 @@ func TestANodeWithAHangingDiskCanBeDrained(t *testing.T) {
 	if _, err := os.ReadFile(path); err != nil { // ends the write
 		t.Error(err)
 	}
-	n.overrideWriter.writing.Lock()
-	defer n.overrideWriter.writing.Unlock()
+	if err := n.overrideWriter.Do(time.Minute, func() error { return nil }); err != nil { // waits for the end of that write
+		t.Error(err)
+	}
 }

@@ -126,7 +126,9 @@ func (n *Node) ownProblems() []api.Problem {
 	for _, line := range n.loadWarnings {
 		add("data_dir", line, "check "+n.dataDir.Path)
 	}
-	if n.disk.err != nil {
+	if errors.Is(n.disk.err, datadir.ErrHanging) {
+		add("data_dir", "is on a disk that hangs, so changes cannot be saved", "check the disk, and drain the node meanwhile")
+	} else if n.disk.err != nil {
 		add("data_dir", "changes and operator overrides are rejected: "+n.disk.err.Error(), datadir.WriteHint)
 	}
 	if n.addresses.err != nil {

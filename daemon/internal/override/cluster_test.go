@@ -2,11 +2,13 @@ package override
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -346,5 +348,32 @@ func TestAReinstalledNodeLearnsItsDrainWhileItsPeersHaveItsOldRecords(t *testing
 	z.exchange()
 	if !z.State().Backends[first].Drain {
 		t.Error("the backend is not drained")
+	}
+}
+
+func TestABackendIsDrainedWhileTheDiskHangs(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	dir := t.TempDir()
+	n := newCluster(t, filepath.Dir(dir), filepath.Base(dir)).nodes[0]
+	hanging := filepath.Join(dir, savedFile+".new")
+	if err := syscall.Mkfifo(hanging, 0o600); err != nil { // opening it blocks until there is a reader
+		t.Fatal(err)
+	}
+	if _, err := n.Command(api.BackendOverride{ID: first, Drain: new(true)}, "ada"); !errors.Is(err, datadir.ErrHanging) {
+		t.Errorf("the command returned %v, want %v", err, datadir.ErrHanging)
+	}
+	if !n.State().Backends[first].Drain {
+		t.Error("the backend is not drained")
+	}
+	if _, err := os.ReadFile(hanging); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.save(); err != nil {
+		t.Fatal(err)
+	}
+	n.start()
+	if !n.State().Backends[first].Drain {
+		t.Error("the drain was not saved after the disk had returned")
 	}
 }

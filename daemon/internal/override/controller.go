@@ -67,6 +67,7 @@ type Controller struct {
 
 	saving sync.Mutex // serialises commands and writes, and guards saved; lock it before mu
 	saved  *replica   // what the file contains; nil if it must be rewritten
+	file   datadir.Writer
 
 	mu      sync.Mutex // guards the fields below and stores to current; never held during I/O
 	config  *config.Config
@@ -108,8 +109,8 @@ func (c *Controller) State() *State { return c.current.Load() }
 // Receipt identifies a command for Controller.Confirmations.
 type Receipt struct{ dot dot }
 
-// Command saves a change and then applies it. If it returns an error, either ErrFull or a disk error, nothing has
-// changed.
+// Command saves a change and then applies it. After ErrFull or a disk error, nothing has changed. The exception is
+// datadir.ErrHanging: the change is then in force, and is saved when the disk returns.
 func (c *Controller) Command(o api.BackendOverride, by string) (Receipt, error) {
 	return c.execute(func(t table) (table, dot) { return t.commanded(o, c.writer, c.origin(by)) })
 }
@@ -158,12 +159,23 @@ func (c *Controller) execute(command func(table) (table, dot)) (Receipt, error) 
 	if find != nil {
 		next.observe(find)
 	}
-	if err := c.opts.DataDir.Save(savedFile, next); err != nil {
+	err := c.write(next)
+	if err != nil && !errors.Is(err, datadir.ErrHanging) {
 		return Receipt{}, err
 	}
-	c.saved = &next
 	c.update(now, func(r *replica) { r.Table = r.Table.merge(next.Table) })
-	return Receipt{d}, nil
+	return Receipt{d}, err
+}
+
+// write replaces the file. The caller holds c.saving.
+func (c *Controller) write(r replica) error {
+	err := c.file.Do(datadir.OverrideTimeout, func() error { return c.opts.DataDir.Save(savedFile, r) })
+	if err == nil {
+		c.saved = &r
+	} else if errors.Is(err, datadir.ErrHanging) {
+		c.saved = nil // the write may or may not succeed
+	}
+	return err
 }
 
 // Configure tells the Controller about the running configuration. The caller must report every configuration, without
@@ -302,9 +314,7 @@ func (c *Controller) save() (s *State, err error) {
 	defer c.saving.Unlock()
 	s = c.State()
 	if c.saved == nil || !c.saved.equal(s.replica) {
-		if err = c.opts.DataDir.Save(savedFile, s.replica); err == nil {
-			c.saved = &s.replica
-		}
+		err = c.write(s.replica)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
