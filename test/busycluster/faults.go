@@ -16,7 +16,9 @@ import (
 
 const (
 	faultTime = 30 * time.Second
-	portRate  = 2 // Mbit/s
+	// portRate is in Mbit/s. It must dwarf the 50 kbit/s of gossip and heartbeats, which the twin does not send. At 2 Mbit/s,
+	// that traffic alone turned a load of 113 % into 116 %, and so failed more connections than in the twin.
+	portRate = 10
 )
 
 type fault struct {
