@@ -223,7 +223,8 @@ func (p precedence) preempt(c *chain, row int, older int16) {
 	}
 }
 
-// precedes reports whether the older owner needs a chain entry more than the newer owner.
+// precedes reports whether the older owner should take the newer owner's place in a full chain. A removed node wins
+// against a member of the current epoch, and between two removed nodes the rendezvous hash decides. See precedence.
 func (p precedence) precedes(older, newer int16, row int) bool {
 	if older < p.listed || newer < p.listed {
 		return older >= p.listed

@@ -145,7 +145,8 @@ func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error 
 // SavedGeneration returns the generation to pass to State.Revoke in order to restore the running settings.
 func (lc *Lifecycle) SavedGeneration() Generation { return lc.current().generation }
 
-// ReloadedBy records that this supervisor was started to complete user's reload. The caller must replace the workers.
+// ReloadedBy records that this supervisor was started to complete a reload, and which user asked for that reload. The
+// caller must then replace the workers.
 func (s *State) ReloadedBy(user string, force bool) { s.reloadedBy, s.forced = user, force }
 
 // Revoke falls back on the settings of a saved generation, after new processes have failed with the file's settings.

@@ -19,7 +19,8 @@ type run struct {
 }
 
 const (
-	// After runPause without a pick, runs begin with one turn again, and another balancer may take the slot.
+	// runPause is how long a thread must go without a pick for its run to count as paused. After such a pause, the
+	// thread reserves one turn at a time again, and another balancer may take over the run's slot in Turns.
 	runPause = time.Second
 	// A run grows by one turn for every runGrowth picks, up to maxRun.
 	runGrowth = 8

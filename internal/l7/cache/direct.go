@@ -5,8 +5,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The rest of a response that has begun may not be storable: the memory is full, or the backend marks a
-// slice as private. The request then gets it directly from a fetch, at the speed of its client.
+// After a response has begun, the rest may turn out not to be storable: the memory is full, or the backend marks a
+// slice as private. The request then gets the rest directly from a fetch, at the speed of its client.
 
 // directBody is the part of a body that goes straight from a fetch to the request, bypassing the store.
 type directBody struct {
@@ -14,7 +14,7 @@ type directBody struct {
 	from   int64  // body offset at which the direct part begins
 	buffer []byte // received and not sent; the fetch pauses above HighWater
 	ended  bool   // buffer holds the last byte
-	tried  bool   // the request has started a fetch for it
+	tried  bool   // the request has already started a direct fetch
 }
 
 // bodyWindow selects the bytes of a fetched body that its request gets.
@@ -63,7 +63,7 @@ func (r *Reader) fetchDirectly() bool {
 	return true
 }
 
-// takeDirect checks that the response continues the one that the client has.
+// takeDirect checks that res continues the response that the client has already received in part.
 func (f *fetch) takeDirect(res *l7.Response) {
 	now := f.thread.Loop.Time()
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: now, Received: now}
@@ -129,7 +129,7 @@ func (f *fetch) sendDirect(r *Reader, p []byte, end bool) {
 	}
 }
 
-// endDirect ends the fetch. Its request notices whether it has all bytes.
+// endDirect ends a direct fetch. The request checks for itself whether it has received all bytes.
 func (f *fetch) endDirect() {
 	if r := f.unlink(); r != nil {
 		r.schedule()
@@ -137,7 +137,8 @@ func (f *fetch) endDirect() {
 	f.cancel()
 }
 
-// sendBuffered sends the bytes that the fetch has passed. It reports false if the response ends or waits.
+// sendBuffered sends the client the bytes that the direct fetch has buffered. It reports false if the response ends or
+// waits.
 func (r *Reader) sendBuffered() bool {
 	b, d := &r.Body, &r.Body.direct
 	p, f := d.buffer, r.ownFetch()

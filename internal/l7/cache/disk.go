@@ -11,10 +11,10 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// A stored response that left the memory may be on a disk. A request for it claims the fetch, as
-// after a miss, and the store reads the disk instead of a backend. All requests for the response
-// wait for it, as for a fetch. If the disk has no valid copy or is slow, they look the response up
-// again, find none, and a backend is asked.
+// A response that was evicted from memory may still be on a disk. A request for it claims the fetch, as after a miss,
+// but the store reads the disk instead of asking a backend. All requests for the response wait for that read, as they
+// would for a fetch. If the disk is slow or has no valid copy, the requests repeat their lookup, miss, and go to a
+// backend.
 
 // Disk is a preallocated file that extends the memory of the HTTP cache.
 type Disk struct {
@@ -56,7 +56,7 @@ func openDisk(path string, size int64) (*os.File, error) {
 	go func() {
 		f, err := cachedisk.Preallocate(path, size)
 		if err == nil {
-			// The workers then read the header from the memory of the kernel.
+			// Read the header once, so that the workers find it in the page cache.
 			_, err = f.ReadAt(make([]byte, cachedisk.HeaderSize), 0)
 		}
 		opened <- result{f, err}

@@ -47,7 +47,7 @@ type inquiry struct {
 
 var errNoListener = errors.New("explain the cache: the worker does not have this listener")
 
-// inquire decides about a request as engine.Exchange.Begin and Reader.handle do.
+// inquire works out what engine.Exchange.Begin and Reader.handle would do with the request in q.
 func (t *thread) inquire(q *api.CacheQuery) *inquiry {
 	i := &inquiry{now: t.Loop.Time(), out: api.CacheExplanation{Stored: []api.CacheObject{}}}
 	if v := t.Engine.View.Load(); v == nil || v.Listeners[q.Listener] == nil {
@@ -231,8 +231,7 @@ func (i *inquiry) add(o cachestore.Object, state cachestore.State, base []byte) 
 	i.out.Stored = append(i.out.Stored, out)
 }
 
-// variantText returns the request fields that select a stored response, one in each string. It
-// hides credentials.
+// variantText returns the request fields that select a stored response, one field per string. It hides credentials.
 func variantText(head []byte) (fields []string) {
 	length := int(binary.LittleEndian.Uint16(head[lengthAt:]))
 	names, values, _ := strings.Cut(string(head[variantAt:variantAt+length]), "\n")

@@ -22,7 +22,7 @@ type fetch struct {
 
 	serial uint64 `recycle:"keep"` // how often this struct has been reused
 	thread *thread
-	x      *engine.Exchange // nil before it begins and after it ended
+	x      *engine.Exchange // nil before the exchange begins and after it ends
 	cache  *RouteCache
 	route  *engine.Route
 	pool   *engine.Pool
@@ -124,7 +124,7 @@ func (r *Reader) start(claim *cachestore.Fill, refreshes bool) *fetch {
 	return f
 }
 
-// newWholeFetch is start without the link to the request.
+// newWholeFetch creates a fetch as start does, but does not link it to the request.
 func (r *Reader) newWholeFetch(claim *cachestore.Fill, refreshes bool) *fetch {
 	x, t, f := r.x, r.thread, r.newFetch()
 	f.claim, f.refreshes = claim, refreshes
@@ -394,8 +394,8 @@ func (f *fetch) Room() int {
 }
 
 // Buffered returns more than engine.HighWater to pause the backend. For a relayed response, the result depends on
-// whether the client's exchange is paused, not on how full the client's connection is. The reason is that only that
-// exchange resumes the fetch.
+// whether the client's exchange is paused, not on how full the client's connection is. Only the client's exchange can
+// resume the fetch, so the fetch must not pause unless that exchange has.
 func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
 	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:

@@ -103,7 +103,7 @@ func (r *Reader) join(key []byte) {
 	}
 }
 
-// follow makes the fetch of another thread or process report its progress.
+// follow subscribes to the progress of a fetch that runs on another thread or in another process.
 func (w *flight) follow() {
 	if w.follower != nil {
 		w.follower.Leave()
@@ -121,7 +121,7 @@ func (w *flight) follow() {
 	w.progress() // the fetch may have progressed before Follow
 }
 
-// reported is called after progress on another thread.
+// reported is called when a fetch on another thread has made progress.
 func (w *flight) reported() {
 	w.posted.Store(false)
 	w.advanced = true
@@ -177,7 +177,7 @@ func (w *flight) RunLater() {
 		w.reuse()
 		return
 	}
-	// The fetch may have ended, and the readers that are left wait for the next one.
+	// The fetch may have ended. If so, the remaining readers wait for the next fetch.
 	if len(w.Readers) > 0 && w.Fetch == nil && (w.advanced || w.follower == nil && !w.timer.Armed()) {
 		w.follow()
 	}
@@ -223,7 +223,7 @@ func (w *flight) reuse() {
 	}
 }
 
-// attach makes a fetch of this thread the one whose progress the flight reports.
+// attach makes the flight report the progress of f, a fetch on this thread.
 func (w *flight) attach(f *fetch) {
 	w.Fetch, f.flight = f, w
 	w.fetches++
@@ -245,8 +245,8 @@ func (w *flight) detach(f *fetch) {
 	w.removeIfUnused()
 }
 
-// TimedOut ends a request whose fetch brought no response in time. It gets the stale response if
-// the rules allow it.
+// TimedOut ends a request whose fetch brought no response in time. The request gets the stale response if the rules
+// allow that.
 func (r *Reader) TimedOut() {
 	if r.sendKeepAlive() {
 		return

@@ -18,8 +18,8 @@ import (
 // their values. The fields must therefore be part of the cache key. The client's address is left out, because with it
 // in the key no two clients would share a response.
 
-// appendForwarding appends the digest of the forwarding fields that the backend gets. It appends
-// nothing if the client has sent none that selects the response.
+// appendForwarding appends the digest of the forwarding fields that the backend gets. It appends nothing if the client
+// has sent no forwarding field that can affect the response.
 func (r *Reader) appendForwarding(key []byte) []byte {
 	trusted := r.x.Session.Trusted()
 	if !slices.ContainsFunc(r.x.Session.Request.Header, func(f l7.Field) bool {
@@ -100,7 +100,7 @@ func appendWithoutAddress(dst []byte, name, item string) []byte {
 
 // isAddress reports whether a text is an IP address, with or without a port.
 func isAddress(text string) bool {
-	if !strings.ContainsAny(text, ".:") { // such as "unknown"; the error of the parser would be allocated
+	if !strings.ContainsAny(text, ".:") { // such as "unknown"; returning early saves allocating a parse error
 		return false
 	}
 	_, ok := httpfield.ForwardedAddr(text)

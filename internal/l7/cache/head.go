@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The head of a stored response: its kind, the encoded httpcache.Object, its fetchRecord,
-// the variant with its length, and the fields.
+// The head of a stored response consists of its kind, the encoded httpcache.Object, a fetchRecord, the length-prefixed
+// variant, and the header fields.
 const (
 	retryAt    = 1 + httpcache.ObjectSize
 	receivedAt = retryAt + 8
@@ -24,14 +24,13 @@ const (
 
 // fetchRecord describes the last fetch of a stored response.
 type fetchRecord struct {
-	retry    int64  // after a failed refresh, Unix time in milliseconds before which none is retried
+	retry    int64  // earliest time to retry a failed refresh, in Unix milliseconds
 	received int64  // Unix time in nanoseconds at which the head or a 304 arrived; 0 if the refresh failed
 	backend  uint64 // hash of the address of the backend that sent it
 }
 
-// appendHead encodes a head. The variant has the names and values by which requests select the
-// response, as varyRecord.appendValues writes them. Operators can read it; lookups compare its
-// hash.
+// appendHead encodes a head. variant holds the names and values of the request fields that select the response, as
+// varyRecord.appendValues writes them. It is stored for operators to read; lookups compare only its hash.
 func appendHead(dst []byte, o *httpcache.Object, last fetchRecord, variant []byte, fields []l7.Field) []byte {
 	dst = o.Append(append(dst, headResponse))
 	dst = binary.LittleEndian.AppendUint64(dst, uint64(last.retry))
@@ -72,7 +71,7 @@ func (r *Reader) load(o cachestore.Object) bool {
 	return ok
 }
 
-// expiry returns the end of the freshness of a response.
+// expiry returns the time at which a response becomes stale.
 func expiry(o *httpcache.Object) time.Time {
 	return time.UnixMilli(o.Born + int64(o.Lifetime)*1000)
 }
@@ -89,7 +88,7 @@ func encodedFields(head []byte) ([]byte, bool) {
 	return head[at:], true
 }
 
-// readFields appends the fields in text, into which their strings point.
+// readFields decodes the header fields in text and appends them to fields. Their strings point into text.
 func readFields(fields []l7.Field, text []byte) ([]l7.Field, bool) {
 	for len(text) > 0 {
 		if len(text) < 6 {

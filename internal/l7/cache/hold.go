@@ -55,7 +55,7 @@ type heldPiece struct {
 	charged    bool // set only on the last of consecutive pieces in one segment
 }
 
-// pinAndBegin begins the response when its bytes are pinned. It returns false if the request passes.
+// pinAndBegin pins the bytes of the response, and then begins to send it. It returns false if the request passes.
 func (r *Reader) pinAndBegin(now time.Time) bool {
 	b := &r.Body
 	state := b.Object.State()
@@ -73,7 +73,7 @@ func (r *Reader) pinAndBegin(now time.Time) bool {
 	return true
 }
 
-// hold pins further pieces. It reports whether it has stopped at one that is not stored.
+// hold pins further pieces of the body. It reports whether it stopped at a piece that is not stored.
 func (r *Reader) hold() (missing bool) {
 	b, h := &r.Body, &r.Body.held
 	if h.counts == nil && !h.done {
@@ -111,7 +111,7 @@ func (r *Reader) pinsEnough() bool {
 	return r.pinsTooMuch(0) || pinned > max(maxLead, r.cache.limit) && r.combinable()
 }
 
-// isBehind reports whether another reader of the fetch has got more than a slice further.
+// isBehind reports whether another reader of the fetch is more than one slice ahead of this one.
 func (b *cacheBody) isBehind() bool { return b.Object.Lead()-b.offset > cachestore.SliceSize }
 
 // add appends the piece that begins at h.at.
@@ -140,7 +140,7 @@ func (r *Reader) holdMore() {
 	}
 }
 
-// wanted returns the bounds of the i-th range of the response. They are equal behind the last one.
+// wanted returns the bounds of the i-th range of the response. If there is no such range, start equals end.
 func (b *cacheBody) wanted(i int) (start, end int64) {
 	switch ranges := b.answer.Ranges(); {
 	case i < len(ranges):
@@ -198,7 +198,7 @@ func (r *Reader) planPreload() bool {
 		return false
 	}
 	r.replaced = false
-	b.preloads = 1 // it proves that the backend still has this version
+	b.preloads = 1 // fetching one slice proves that the backend still has this version
 	if absent <= maxPreload && onDisk <= maxDiskPreload {
 		b.preloads = absent + onDisk + maxPreload // further slices may be evicted meanwhile
 	}
@@ -237,13 +237,14 @@ func (r *Reader) refetch(now time.Time) bool {
 	return r.lookUp()
 }
 
-// combinable reports whether a validator proves that another response has the same bytes. A server that
-// compresses while it sends may keep a strong ETag for different bytes.
+// combinable reports whether the stored response has a validator that can prove that another response has the same
+// bytes. A strong ETag is not always enough: a server that compresses on the fly may send the same ETag with different
+// bytes.
 func (r *Reader) combinable() bool {
 	return r.stored.Combinable(r.fields) && (r.length >= 0 || !l7.Header(r.fields).Has("content-encoding"))
 }
 
-// resumable reports whether the backend sends a part of the response again.
+// resumable reports whether the backend can be asked to send a part of the response again.
 func (r *Reader) resumable() bool {
 	return r.Body.length >= 0 && r.combinable() && httpfield.EqualFold(l7.Header(r.fields).Get("accept-ranges"), "bytes")
 }
@@ -296,7 +297,7 @@ func (h *heldBody) sent(offset int64) {
 	}
 }
 
-// maxKeptPieces is the capacity of the longest list of pieces that is reused.
+// maxKeptPieces is the largest capacity at which a list of pieces is kept for reuse.
 const maxKeptPieces = 64
 
 // Release releases all pieces.

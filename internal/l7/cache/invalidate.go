@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A successful request with an unsafe method invalidates stored responses (RFC 9111 section 4.4). The
-// loop writes that into the store when the head of the response arrives, whether or not something is
-// stored. invalidate_nodes.go sends it to the other nodes.
+// A successful request with an unsafe method invalidates stored responses (RFC 9111 section 4.4). When the response
+// head arrives, the event loop records the invalidation in the store, even if nothing is stored for the URL.
+// invalidate_nodes.go sends the invalidation to the other nodes.
 
 // invalidationState is what a request knows about invalidations.
 type invalidationState struct {
@@ -22,7 +22,7 @@ type invalidationState struct {
 	looks int    // how many different values seen has had
 }
 
-// Observe removes the stored responses that the response to the request makes unusable.
+// Observe removes the stored responses that res, the backend's response to this request, invalidates.
 func (r *Reader) Observe(res *l7.Response) {
 	x := r.x
 	if r.result != telemetry.CachePass || !httpcache.Invalidates(x.Session.Request.Method, res.Status) {
@@ -55,7 +55,7 @@ func (r *Reader) invalidateOwnURLs() {
 	}
 	r.invalidation.done = true
 	if r.cache.edits {
-		_ = r.edit() // the same phases have succeeded for the backend
+		_ = r.edit() // cannot fail: the same phases have already succeeded for the backend request
 	}
 	r.invalidateTarget(r.target())
 	req := r.x.Session.Request
@@ -114,7 +114,8 @@ func (r *Reader) invalidate(name cachestore.Name) {
 	}
 }
 
-// awaitsInvalidation reports whether the response waits for other nodes and continues later.
+// awaitsInvalidation reports whether the response must wait until other nodes have confirmed its invalidations. If so,
+// the response continues later.
 func (r *Reader) awaitsInvalidation() bool {
 	number, sender := r.invalidation.announced, &r.thread.sender
 	if number == 0 || sender.confirmed() >= number {

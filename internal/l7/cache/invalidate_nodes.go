@@ -71,7 +71,7 @@ func (s *invalidationSender) peers() []*peers.Node {
 	return nil
 }
 
-// confirmed returns the number that all responsive nodes have confirmed.
+// confirmed returns the highest sequence number that all responsive nodes have confirmed.
 func (s *invalidationSender) confirmed() uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range s.peers() {
@@ -82,8 +82,8 @@ func (s *invalidationSender) confirmed() uint64 {
 	return least
 }
 
-// wait calls proceed when the responsive nodes have confirmed a number, or after NodeCallWait. The limit
-// on requests bounds the number of waiters.
+// wait calls proceed once the responsive nodes have confirmed a sequence number, or after NodeCallWait. Each waiter is
+// a request, so the limit on requests also bounds the waiters.
 func (s *invalidationSender) wait(number uint64, proceed func()) {
 	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.Loop.Now() + peers.CallWait, proceed})
 	s.schedule(s.thread, s.store)
@@ -120,7 +120,7 @@ func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	if len(names) == 0 && !lost {
-		return // another thread has just received the confirmation; if this message failed, no later one would clear the failure
+		return // another thread just got the confirmation; if a needless message failed, no later one would clear the failure
 	}
 	text := allNames
 	if !lost {

@@ -78,8 +78,8 @@ func appendKeyName(dst []byte, name string) []byte {
 	return append(dst, ':')
 }
 
-// forwardedHost returns the X-Forwarded-Host that the backend gets, or "" if it equals the Host field. They differ if a
-// trusted proxy in front has set it, or a filter has changed the host.
+// forwardedHost returns the X-Forwarded-Host that the backend gets, or "" if it equals the Host field. The two differ
+// if a trusted proxy in front has set X-Forwarded-Host, or if a filter has changed the host.
 func (r *Reader) forwardedHost() string {
 	if r.x.Session.Trusted() && r.request.Header.Has("x-forwarded-host") {
 		r.compose()
@@ -154,7 +154,7 @@ func (r *Reader) appendURL(dst []byte, target string) []byte {
 	return appendWithout(dst, target, r.cache.settings.WithoutQuery)
 }
 
-// appendHost appends a host in lower case, without a final dot and the default port.
+// appendHost appends a host in lower case, dropping a final dot and the default port.
 func appendHost(dst []byte, text, scheme string) []byte {
 	host, _ := h1.ParseAuthority(text)
 	dst = append(dst, host.Name...)
@@ -186,8 +186,8 @@ func (r *Reader) target() string {
 	return r.request.Target
 }
 
-// removeIgnored removes the query parameters that the key ignores from the backend request. A request that bypasses the
-// cache is composed again, so it keeps them.
+// removeIgnored removes from the backend request the query parameters that the key ignores. If the request later
+// bypasses the cache, its backend request is composed afresh and so keeps these parameters.
 func (r *Reader) removeIgnored() {
 	without := r.cache.settings.WithoutQuery
 	if len(without) == 0 || r.fromNode != nil { // the other node has removed them
@@ -198,8 +198,9 @@ func (r *Reader) removeIgnored() {
 	r.request.Target = unsafe.String(unsafe.SliceData(r.queryText[from:]), len(r.queryText)-from)
 }
 
-// appendWithout appends target, leaving out the query parameters that match without. A parameter that contains a
-// semicolon is kept, because some backends treat the semicolon as the start of another parameter.
+// appendWithout appends target, leaving out the query parameters whose names match an entry in the list without. A
+// parameter that contains a semicolon is kept, because some backends treat the semicolon as the start of another
+// parameter.
 func appendWithout(dst []byte, target string, without []string) []byte {
 	path, query, found := strings.Cut(target, "?")
 	if len(without) == 0 || !found {
@@ -240,13 +241,14 @@ func shapeOf(s *stock.CacheSettings, specs []config.FilterSpec, files *certs.Fil
 // userMark is the key suffix under which identified users wait for each other's fetches.
 const userMark = "\x00user"
 
-// find looks the request up. It returns a pinned object with the states Filling and Whole.
+// find looks the request up in the store. If the state is Filling or Whole, the returned object is pinned.
 //
-// A backend may forbid sharing a response to an identified user, although it allows sharing the same response to
-// anonymous users. That refusal must not affect the anonymous users, and they must not wait for that fetch. So
+// A backend may forbid sharing its response to an identified user, but allow sharing its response to anonymous users of
+// the same URL. Anonymous users must not be affected by that refusal, nor wait for the identified user's fetch. So
 // identified users read the same stored responses as everyone else, but use a separate key for fetches and refusals.
-// Personal requests are treated likewise if the policy sets a lifetime, because that lifetime applies only to anonymous
-// requests.
+//
+// If the policy sets a lifetime, personal requests use the separate key too, because that lifetime applies only to
+// anonymous requests.
 func (r *Reader) find(now time.Time) (cachestore.Object, cachestore.State) {
 	r.key, r.vary = r.key[:r.urlEnd], varyRecord{names: r.vary.names[:0], hashes: r.vary.hashes[:0]}
 	o, state := r.look(now)
@@ -285,9 +287,9 @@ func (r *Reader) identified() bool {
 	return r.query.Identified || r.request.Header.Has("authorization")
 }
 
-// hasCertificate reports whether the client has presented a certificate, to this proxy or to a trusted
-// one in front. Such proxies have many names for the field: Client-Cert (RFC 9440),
-// X-Forwarded-Client-Cert, X-SSL-Client-DN and others.
+// hasCertificate reports whether the client has presented a certificate, either to this proxy or to a trusted proxy in
+// front. Proxies forward the certificate under many field names: Client-Cert (RFC 9440), X-Forwarded-Client-Cert,
+// X-SSL-Client-DN and others.
 func hasCertificate(s *l7.Session) bool {
 	return s.Request.HasCertificate || s.Trusted() && slices.ContainsFunc(s.Request.Header, func(f l7.Field) bool {
 		return f.Value != "" && (containsFold(f.Name, "cert") || containsFold(f.Name, "ssl-client"))

@@ -66,7 +66,8 @@ func (r *Reader) awaitsOwnFetch() bool {
 	return f != nil && !f.responded
 }
 
-// isCurrent reports whether an object was not recycled since a reference got its serial number.
+// isCurrent reports whether a reference is still valid: its target has not been recycled since the reference saved the
+// serial number.
 func isCurrent(kept, serial uint64) bool {
 	if kept != serial && freelist.Poison {
 		panic("a link of the cache outlived its object")
@@ -74,7 +75,7 @@ func isCurrent(kept, serial uint64) bool {
 	return kept == serial
 }
 
-// waiting returns the request that caused the fetch, if it has no response yet.
+// waiting returns the request that caused the fetch, if that request has no response yet.
 func (f *fetch) waiting() *Reader {
 	if r := f.requester(); r != nil && !r.Body.active && !r.Body.preloading {
 		return r

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 )
 
-// OpenMemory returns the memory that the caches of all workers of a node share. It returns
-// kept if its size and layout still fit, and otherwise creates new memory.
+// OpenMemory returns the memory that the caches of all workers of a node share. It reuses the existing memory, kept, if
+// its size and layout still fit. Otherwise it creates new memory.
 func OpenMemory(c *config.Config, kept *os.File) (*os.File, error) {
 	size := cacheSize(c)
 	if kept != nil && cachestore.Fits(kept, size) {
@@ -49,7 +49,7 @@ type sharedMemory struct {
 	Abandoned clientCounts // fetches whose request has ended
 	Refreshes clientCounts // fetches in the background
 
-	borrowed sync.WaitGroup // users of the store outside the event loops, which they may outlive
+	borrowed sync.WaitGroup // counts users of the store outside the event loops; they may outlive the loops
 }
 
 // open returns the store. If no shared memory was given, it creates private memory of the given size in bytes.

@@ -9,9 +9,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// With cache.share, the nodes of a cluster share one cache. The key of a response selects
-// its owner among the nodes. Another node that misses requests the response from the owner,
-// and only the owner from the backend:
+// With cache.share, the nodes of a cluster share one cache. The key of a response selects one node as its owner. After
+// a miss, any other node requests the response from the owner. Only the owner requests it from the backend:
 //
 //	client ── Reader ◀── fetch ══ TLS ══ Reader ◀── fetch ── backend
 //	          the node that the client uses       the owner
@@ -34,8 +33,8 @@ func rulesOf(s *stock.CacheSettings) string {
 }
 
 // nodeRouteKey selects the route that serves a request from another node. It includes the rules, because routes that
-// share keys can differ in what they store. For example, an owner that applied the ttl of an image route would store
-// users' private pages.
+// share keys can differ in what they store. Without the rules, an owner might apply the ttl of an image route to a
+// request for a user's private page, and store that page.
 type nodeRouteKey struct{ Space, rules string }
 
 // routesForNodes returns the caches for requests of other nodes.

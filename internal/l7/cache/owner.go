@@ -43,7 +43,7 @@ const (
 	maxSilence = 10
 	// ownerIdle is the longest pause allowed in a body from an owner.
 	ownerIdle = 5 * time.Second
-	// maxNodeKey is the size of the longest key in a request to another node.
+	// maxNodeKey limits the length in bytes of the key in a request to another node.
 	maxNodeKey = 8 << 10
 )
 
@@ -131,8 +131,7 @@ func (t *thread) leaveFormerOwners() {
 	}
 }
 
-// takesFromOwner reads the fields that the owner added. It reports false if the owner has no
-// response.
+// takesFromOwner reads the fields that the owner added to res. It reports false if the owner has no usable response.
 func (f *fetch) takesFromOwner(res *l7.Response) bool {
 	f.owner.silent = false
 	f.thread.Loop.Disarm(&f.timer)
@@ -197,8 +196,8 @@ func (f *fetch) leaveOwner() {
 	f.schedule()
 }
 
-// requestRest requests the part of a body that the owner did not send. If the backend does
-// not send parts, it sends the whole body again, and sendRepeated compares it.
+// requestRest asks the backend for the part of a body that the owner did not send. A backend that does not support
+// ranges sends the whole body, and sendRepeated compares its beginning with the stored bytes.
 func (f *fetch) requestRest() {
 	switch {
 	case f.part.Length > 0: // the fetch is for one slice

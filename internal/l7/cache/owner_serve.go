@@ -15,10 +15,9 @@ import (
 // ownerName is the name of the owner's cache in the field Cache-Status.
 const ownerName = "owner"
 
-// serveNode responds to a request of another node from the cache. The filters before the cache
-// ran on that node. An owner sends only what it stores: for everything else it refuses the
-// stream, and the other node uses the backend. So neither the error of an owner nor the
-// response to one user reaches another node.
+// serveNode answers another node's request from the cache. The filters before the cache have already run on that node.
+// An owner sends only responses that it stores. For everything else it refuses the stream, and the other node uses the
+// backend. So an owner never passes on its own errors, or a response meant for one user.
 func (ca *Cache) serveNode(x *engine.Exchange, text string) {
 	x.Session.Request.Header.Del(peers.Field)
 	q, err := readNodeQuery(text)
@@ -46,7 +45,7 @@ func (r *Reader) describeToNode() {
 	r.response.Header.Add(peers.Field, r.textFrom(from))
 }
 
-// keySpace returns the part of the key as in RouteCache.keySpace.
+// keySpace extracts from the key the part that RouteCache.keySpace returns.
 func (q *NodeQuery) keySpace() string {
 	parts := bytes.SplitN(q.Key, []byte{0}, 4) // the URL, the pool, the shape, and what else selects the response
 	if len(parts) < 3 {
@@ -73,7 +72,7 @@ func (r *Reader) longestWait() time.Duration {
 	longest := x.Timeout.Request
 	if r.fromNode == nil {
 		if r.stale != 0 && r.stored.UseOnError(r.thread.Loop.Time()) {
-			return min(longest, (x.Deadline-r.thread.Loop.Now())/4*3) // the stale response needs the rest of timeout.total
+			return min(longest, (x.Deadline-r.thread.Loop.Now())/4*3) // leave a quarter of timeout.total for sending the stale response
 		}
 		return longest
 	}

@@ -35,7 +35,7 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 }
 
 // protectDroppedCookies removes each Set-Cookie that would replace a cookie which the backend has not seen. Many
-// frameworks start a new session for a request without one, and that would sign the user out.
+// frameworks start a new session if a request has no session cookie, and the new cookie would sign the user out.
 func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 	if drops := c.settings.DropsCookies; drops == nil || !drops(req) {
 		return

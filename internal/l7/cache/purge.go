@@ -55,8 +55,8 @@ func (ca *Cache) PurgesRecorded() bool {
 	return store.Recorded()
 }
 
-// Existing returns the store if there may be responses in it. Other processes may have stored
-// some in a shared memory.
+// Existing returns the store if it may hold responses. With shared memory, that is possible even if only other
+// processes have used the cache.
 func (m *sharedMemory) Existing() (*cachestore.Store, error) {
 	if m.shared != nil {
 		return m.open(0)
@@ -80,7 +80,7 @@ func (ca *Cache) purgeTexts(ctx context.Context, c api.CachePurge) (cachestore.S
 	case c.Prefix == "":
 		return cachestore.ScopeAll, []string{""}, nil
 	}
-	if _, rest, _ := strings.Cut(c.Prefix, "://"); !strings.ContainsAny(rest, "/?#") { // it may end within the host
+	if _, rest, _ := strings.Cut(c.Prefix, "://"); !strings.ContainsAny(rest, "/?#") { // the prefix may end within the host
 		prefixes := []string{strings.ToLower(c.Prefix)}
 		if origin := parseKeyURL(c.Prefix).origin(); origin != prefixes[0] {
 			prefixes = append(prefixes, origin+"/")

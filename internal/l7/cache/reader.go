@@ -22,10 +22,12 @@ import (
 //
 //	client ── filters before ── Reader ◀── store ◀── fetch ── filters after ── backend
 //
-// A request begins at RouteCache.Request. Reader.lookUp finds the stored response
-// (serve.go sends it), waits for the fetch of another request (flight.go),
-// starts one (fetch.go), or lets the request pass: then the client's exchange runs
-// all filters and has its own backend, as without a cache.
+// A request begins at RouteCache.Request. Reader.lookUp then does one of four things:
+//   - It finds a stored response, which serve.go sends.
+//   - It waits for another request's fetch (flight.go).
+//   - It starts a fetch (fetch.go).
+//   - It lets the request pass. The client's exchange then runs all filters and uses a backend, as if there were no
+//     cache.
 
 // Reader handles one request in the cache. It is the upstream of the request's
 // exchange while the cache responds.
@@ -88,7 +90,8 @@ type Reader struct {
 	explains  bool // a dry run for an operator, whose lookups do not count as hits
 }
 
-// Reset clears the reader in place, because a literal with fields would be built and then copied.
+// Reset clears the reader in place. Assigning a struct literal with fields would build a temporary value and then copy
+// it.
 func (r *Reader) Reset() {
 	clear(r.fields)
 	b := &r.Body
@@ -365,8 +368,8 @@ func (r *Reader) mayUseOnError(now time.Time) bool {
 	return (r.failures > 0 || now.Before(r.retry)) && r.stored.UseOnError(now)
 }
 
-// validate revalidates a stale response, or waits for another request that does. If the
-// response has no lifetime, requests do not wait for each other, but pass.
+// validate revalidates a stale response, or waits for another request that is doing so. If the response has no
+// lifetime, requests pass instead of waiting for each other.
 func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	if r.refusesNode(cachestore.Missing) {
 		o.Release()
@@ -398,8 +401,8 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	return r.wait()
 }
 
-// Refresh fetches the response again while the stale one is served. Another thread may have replaced
-// this version by now, and the head that the request has loaded does not fit the new body.
+// Refresh fetches the response again while the stale one is served. It takes the version that the request has loaded,
+// because another thread may have replaced that version by now. The loaded head would not fit the new body.
 func (r *Reader) Refresh(version uint64, now time.Time) {
 	o, state := r.cache.Store.Find(r.key, now)
 	if state == cachestore.Whole && o.Version() == version {
@@ -438,7 +441,8 @@ func (r *Reader) proceed() {
 	}
 }
 
-// retryLookUp is lookUp for a request that waited, perhaps for slices of the response that it has found.
+// retryLookUp is lookUp for a request that has waited. The request may already have found its response, and have waited
+// only for slices.
 func (r *Reader) retryLookUp() bool {
 	if r.Body.preloading {
 		return r.pinAndBegin(r.thread.Loop.Time())

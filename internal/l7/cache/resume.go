@@ -8,13 +8,16 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpcache"
 )
 
-// A client may have a part of a response when its object is lost: the backend closes the connection,
-// or the worker process that runs the fetch dies. The client then gets the rest from another copy,
-// which is fetched if none is stored. A strong validator proves that the copy has the same bytes.
-// Without one, a hash of the bytes that the client has read from a fetch is compared with the beginning
-// of the copy: if they are equal, the client gets exactly the body of the copy. If no copy can be
-// stored, the request fetches the rest for itself (direct.go). In all other cases the client is
-// cut off.
+// An object can be lost after a client has received part of it: the backend closes the connection, or the worker
+// process that runs the fetch dies. The client then gets the rest from another copy, which is fetched if none is
+// stored.
+//
+// A strong validator proves that the copy has the same bytes. Without a validator, the cache hashes the bytes that the
+// client has received and compares them with the beginning of the copy. If the hashes are equal, the client ends up
+// with exactly the copy's body.
+//
+// If no copy can be stored, the request fetches the rest for itself (direct.go). In all other cases the client is cut
+// off.
 
 // sentBytes is the hash of the beginning of a body.
 type sentBytes struct {
@@ -34,7 +37,7 @@ func (s *sentBytes) start() {
 	s.size, s.on = 0, true
 }
 
-// add hashes the bytes at an offset of the body, if they are the next ones.
+// add hashes p, which begins at offset in the body, if p directly follows the bytes hashed so far.
 func (s *sentBytes) add(offset int64, p []byte) {
 	if s.on && s.size == offset {
 		s.hash.Write(p)
@@ -119,7 +122,7 @@ func (r *Reader) findCopy() bool {
 	return false
 }
 
-// lacksMemory reports whether the store has rejected the last response of the key for its size.
+// lacksMemory reports whether the store rejected the key's last response because of its size.
 func (r *Reader) lacksMemory() bool {
 	reason, _, _ := r.cache.Store.Refusal(r.key)
 	return httpcache.Reason(reason) == httpcache.Full || httpcache.Reason(reason) == httpcache.TooLarge
@@ -139,7 +142,7 @@ func (r *Reader) takesCopy(o cachestore.Object) bool {
 	if !ok || !b.canCompare() {
 		return ok && r.combinable() && r.stored.SameBody(r.fields, &other, fields)
 	}
-	// A stale copy may be the response to another user, which only begins in the same way.
+	// Reject a stale copy: it may be another user's response that merely begins with the same bytes.
 	if o.Length() != want || other.TTL(r.thread.Loop.Time()) <= 0 || !r.stored.SameDescription(r.fields, &other, fields) {
 		return false
 	}

@@ -22,7 +22,7 @@ type RouteCache struct {
 	Store   *cachestore.Store
 	// limit is the largest body that is stored, in bytes. It depends on the settings and the size of the store.
 	limit int64
-	shape string // digest of the filters that shape what is stored, which is part of the keys
+	shape string // part of every key: a digest of the filters that shape what is stored
 	rules string // digest of the settings that decide what is stored, see nodeRouteKey
 
 	filterIndex int          // index of the cache filter in the route's chain
@@ -78,8 +78,8 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 	return r
 }
 
-// selectsResponse reports whether requests that skip a filter must not share responses with the others: the filter
-// protects the response, or may change the request.
+// selectsResponse reports whether requests that skip filter f must not share responses with requests that run it. That
+// is the case if f protects the response, or may change the request.
 func selectsResponse(f *engine.Filter) bool {
 	return f.Condition != nil && (f.Role().Has(config.Authorizes|config.Identifies|config.MayGuard) ||
 		!f.ReadOnly && (f.Request != nil || f.Subrequest != nil || f.Upstream != nil))

@@ -12,8 +12,8 @@ const (
 	sendFilePiece = 16 << 10
 )
 
-// sendFile sends the first n bytes of part, or those that the kernel accepts now. It reports false
-// if they have to be copied.
+// sendFile sends the first n bytes of part with sendfile, or as many as the kernel accepts now. It reports false if the
+// caller has to copy the bytes instead.
 func (r *Reader) sendFile(part cachestore.Slice, n int) bool {
 	b := &r.Body
 	if b.length < sendFileFrom || n < sendFilePiece || !r.x.CanSendFile(n) {

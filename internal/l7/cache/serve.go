@@ -56,13 +56,12 @@ func (b *cacheBody) Release() {
 }
 
 const (
-	// cacheChunk is how much of a body the exchange gets at once. A client that reads
-	// slowly has at most so much of it in the heap.
+	// cacheChunk is how many body bytes the exchange gets at once. It bounds the heap memory that a slow client takes.
 	cacheChunk = 64 << 10
 	// chunksAtOnce bounds how long one body keeps the loop busy.
 	chunksAtOnce = 8
-	// maxLead is how far a range may be ahead of the fetch that it waits for, and how far
-	// the fetch of a body above the limit may be ahead of its fastest reader.
+	// maxLead bounds two distances in bytes. A range waits for a running fetch only if it is at most this far ahead of
+	// the fetch. And the fetch of an oversized body stays at most this far ahead of its fastest reader.
 	maxLead = 4 << 20
 )
 
@@ -271,7 +270,7 @@ func (r *Reader) sendPiece() bool {
 		r.sendSeparator()
 		return true
 	}
-	state := b.Object.State() // before the size: the size of a whole object is final
+	state := b.Object.State() // load the state before the size, because the size is final only once the state is Whole
 	if b.end < 0 && state == cachestore.Whole {
 		b.end = b.Object.Size()
 	}
@@ -401,7 +400,8 @@ func (r *Reader) RunLater() {
 	}
 }
 
-// The methods of engine.Upstream. The request has no body, and its head is known.
+// The methods of engine.Upstream. They have little to do, because the request has no body and its head is already
+// known.
 
 func (r *Reader) SendHead(*l7.Request, bool) {}
 func (r *Reader) SendBody([]byte, bool)      {}

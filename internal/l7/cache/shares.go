@@ -21,7 +21,8 @@ const (
 	// that the client has abandoned, and the second background refreshes of stale responses.
 	AbandonedShare = 4
 	RefreshShare   = 32
-	// backendShare is a divisor: each of these two kinds of fetches may use a quarter of a backend's connections.
+	// backendShare divides a backend's connection limit. Abandoned fetches may use a quarter of the connections, and so
+	// may background refreshes.
 	backendShare = 4
 
 	// reviewEvery is how often a fetch without its request looks for other readers.
@@ -39,7 +40,7 @@ type clientCounts struct {
 
 const networkShares = 1 << 12
 
-// networkSeed keeps clients from selecting the share of another network.
+// networkSeed is random, so that a client cannot choose an address that counts against another network's share.
 var networkSeed = maphash.MakeSeed()
 
 // networkIndex is an index of clientCounts.byNetwork.
@@ -78,8 +79,9 @@ func (c *pinCounts) unpin(network networkIndex, segment int) {
 	}
 }
 
-// pinsTooMuch reports whether half of the memory is pinned and this client has used up its share, not counting except
-// segments. The client's further responses then come from the backend.
+// pinsTooMuch reports whether half of the memory is pinned and this client has used up its share. The parameter except
+// is a number of segments to leave out of the count. While the result is true, the client's further responses come from
+// the backend.
 func (r *Reader) pinsTooMuch(except int32) bool {
 	pinned := &r.thread.cache.Memory.Pinned
 	limit := min(r.cache.Store.Segments()/max(1, r.x.View.Config.Workers.Processes), len(pinned.bySegment)) / 2
@@ -149,7 +151,8 @@ func (f *fetch) review() {
 	l.Set(&f.reviewer, reviewEvery, f)
 }
 
-// mayRunUnread reports whether the fetch continues although no request needs it, and counts it then.
+// mayRunUnread reports whether the fetch may continue although no request needs it. If so, it counts the fetch against
+// the client's share.
 func (f *fetch) mayRunUnread() bool {
 	if f.openEnded && (f.size > f.cache.limit || f.thread.Loop.Now()-f.readAt > unreadFor) {
 		return false

@@ -27,7 +27,7 @@ func (r *Reader) opensPart(refreshes bool) bool {
 	return r.wantsPart() && (!refreshes || r.length > cachestore.SliceSize && !r.refusesParts(r.thread.Loop.Time()))
 }
 
-// firstSlice returns the Range of the slice in which the range of the request begins.
+// firstSlice returns the Range value for the slice in which the requested range begins.
 func (r *Reader) firstSlice() string {
 	start := r.query.FirstByte() / cachestore.SliceSize * cachestore.SliceSize
 	return fmt.Sprintf("bytes=%d-%d", start, start+cachestore.SliceSize-1)
@@ -74,7 +74,7 @@ func (f *fetch) open(res *l7.Response, now time.Time) {
 	f.give(stored)
 }
 
-// storeHead stores the head of a response in parts and begins the slice of this part.
+// storeHead stores the head of a response that is kept in parts, and begins the slice that holds part.
 func (f *fetch) storeHead(o *httpcache.Object, res *httpcache.Response, part httpcache.Part) (cachestore.Object, httpcache.Reason) {
 	fill, reason := f.place(res)
 	if reason != httpcache.None {
@@ -98,8 +98,7 @@ func (f *fetch) storeHead(o *httpcache.Object, res *httpcache.Response, part htt
 	return stored, httpcache.None
 }
 
-// refuseParts lets requests for a range pass for some time. Requests for the whole may still
-// store it.
+// refuseParts makes range requests for the key pass for some time. A request for the whole response may still store it.
 func (f *fetch) refuseParts(reason httpcache.Reason, status int, now time.Time) {
 	until := now.Add(uncacheableFor)
 	switch {

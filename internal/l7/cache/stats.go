@@ -31,8 +31,8 @@ func (r *Reader) Source() *engine.Backend {
 	return r.fetched.Backend
 }
 
-// Ended writes the log line of a refresh that no request waited for. Other fetches are in the line of the request that
-// caused them.
+// Ended writes the log line of a refresh that no request waited for. Any other fetch appears in the log line of the
+// request that caused it.
 func (f *fetch) Ended(x *engine.Exchange) {
 	if f.background && !f.owner.failed {
 		x.WriteLog(func(o *telemetry.Record) {
@@ -62,7 +62,7 @@ type cacheCounts struct {
 	Waiting atomic.Int64 // requests that wait for the head of a response
 }
 
-// count counts a fetch from the backend. countOwner counts the others.
+// count counts a fetch from the backend. countOwner counts fetches from other nodes.
 func (f *fetch) count(r fetchResult) {
 	if f.owner.node == nil {
 		f.thread.Counts.Fetches[r].Add(1)

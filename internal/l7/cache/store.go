@@ -48,8 +48,8 @@ func (f *fetch) take(res *l7.Response, end bool, now time.Time) {
 	f.flight.progress()
 }
 
-// give passes the stored object to the request that caused the fetch. This request gets it
-// even if it is stale at once, or purged already.
+// give passes the stored object to the request that caused the fetch. That request gets the object even if it is
+// already stale or purged.
 func (f *fetch) give(o cachestore.Object) {
 	r := f.waiting()
 	if r == nil {
@@ -111,7 +111,7 @@ func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason htt
 // refuse records that responses of the key are not stored for some time.
 func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	if f.claim != nil && f.refreshes && httpcache.IsError(status) {
-		f.keepStale(now.Add(brokenFor)) // it may be confirmed later
+		f.keepStale(now.Add(brokenFor)) // the stale response may still be revalidated later
 	}
 	claim := f.claim
 	f.claim = nil
@@ -127,9 +127,9 @@ func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	f.flight.progress()
 }
 
-// failed ends a fetch without a usable response. e is nil if the backend responded, but with
-// a 5xx. The requests that wait get the stale object if the rules allow it. Otherwise one of
-// them tries once more, and a second failure is the response to all.
+// failed ends a fetch that brought no usable response. e is nil if the backend responded with a 5xx. The waiting
+// requests get the stale object if the rules allow it. Otherwise one of them tries once more, and if that fails too,
+// they all get the error.
 func (f *fetch) failed(e *l7.Error, now time.Time) {
 	f.count(fetchFailed)
 	if f.refreshes && f.object.UseOnError(now) {
@@ -147,8 +147,8 @@ func (f *fetch) failed(e *l7.Error, now time.Time) {
 	}
 }
 
-// keepStale ends a refresh that failed. The response keeps the time of its fetch, which other nodes
-// compare with their purges.
+// keepStale ends a refresh that failed. The response keeps its original fetch time, because other nodes compare that
+// time with their purges.
 func (f *fetch) keepStale(retry time.Time) {
 	f.claim.Unconfirmed()
 	kept, _ := f.keep(&f.object, f.stored, fetchRecord{retry: retry.UnixMilli(), backend: f.backend})
@@ -164,8 +164,8 @@ func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (
 	return claim.Keep(t.Scratch, f.meta(o, fields, 0))
 }
 
-// lastFetch describes a fetch whose head is stored now. The time of the loop may precede the start of
-// requests that wait on other threads.
+// lastFetch describes a fetch whose head is being stored now. It does not use the loop's cached time, which may be
+// earlier than the start of requests that wait on other threads.
 func (f *fetch) lastFetch() fetchRecord {
 	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
 }
@@ -209,8 +209,8 @@ func (f *fetch) confirm(res *l7.Response, now time.Time) {
 	f.give(kept)
 }
 
-// giveUpdated handles a 304 that may not be stored. If it sets a cookie, which a second request might not
-// get again, the request gets the stored body with the new fields. Otherwise it passes.
+// giveUpdated handles a 304 that may not be stored. If the 304 sets a cookie, the request gets the stored body with the
+// new fields, because the backend might not send that cookie a second time. Otherwise the request passes.
 func (f *fetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bool) {
 	r := f.waiting()
 	if r != nil && setsCookie && r.fromNode == nil {
@@ -224,8 +224,8 @@ func (f *fetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bo
 	}
 }
 
-// addsVary reports whether a 304 varies by a field that is not in the key of the stored response.
-// Accept-Encoding does not count: compressors add it to each 304, and a compressed body has it in its key.
+// addsVary reports whether a 304 varies by a field that is not in the key of the stored response. Accept-Encoding does
+// not count: compressors add it to every 304, and the key of a compressed body includes it already.
 func (f *fetch) addsVary(fields []l7.Field) bool {
 	names, ok := varyNames(fields)
 	known, _ := httpcache.MergeVary(string(f.vary.names), "accept-encoding")
@@ -380,8 +380,7 @@ func (f *fetch) removeVariant(url []byte) {
 	v.hashes = slices.Delete(v.hashes, victim, victim+1)
 }
 
-// recordFill returns the Fill for the record of a URL: the claim, if the fetch has claimed
-// the URL itself.
+// recordFill returns the Fill for a URL's varyRecord. If the fetch has claimed the URL itself, that Fill is the claim.
 func (f *fetch) recordFill(url []byte) *cachestore.Fill {
 	if len(f.key) == f.urlEnd {
 		fill := f.claim

@@ -31,9 +31,9 @@ func (f *fetch) append(p []byte, end bool) {
 	}
 }
 
-// write stores the beginning of p, and returns the rest, for which no memory is free. It reports false
-// if it has ended the fetch. The request pins each slice before the next one begins, because the store
-// may evict it from then on.
+// write stores as much of p as fits into free memory, and returns the rest. It reports false if it has ended the fetch.
+// The request pins each slice before the next one begins, because the store may evict a slice as soon as it is
+// complete.
 func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 	for len(p) > 0 {
 		space, err := f.fill.Space()
@@ -55,8 +55,8 @@ func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 }
 
 // pauseForStore pauses the backend until the next tick if the store is full or all readers are too far behind, and
-// reports whether it did. A reader in another worker can ask for a pause at any moment. Only this function may check
-// for that, because it also sets the timer without which the pause would never end.
+// reports whether it did. A reader in another worker can ask for a pause at any moment. No other function may act on
+// such a request, because only this one sets the timer that ends the pause.
 func (f *fetch) pauseForStore() bool {
 	l := f.thread.Loop
 	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(l.Time())
@@ -115,8 +115,7 @@ func (f *fetch) breakOff() {
 	f.cancel()
 }
 
-// complete ends the body. A body of unknown length may have become larger than the limit:
-// then its readers get it, but no other request does.
+// complete ends the body. If a body of unknown length has outgrown the limit, only its current readers get it.
 func (f *fetch) complete() {
 	f.fill.End()
 	f.fill = nil

@@ -74,8 +74,8 @@ func (v *varyRecord) appendValues(dst []byte, fields l7.Header) []byte {
 	return httpcache.AppendVariant(dst, unsafe.String(unsafe.SliceData(v.names), len(v.names)), fields)
 }
 
-// setNames adds names to the record; new ones clear its hashes. It reports false if there
-// are too many.
+// setNames adds field names to the record. If any name is new, it clears the record's hashes. It reports false if there
+// are too many names.
 func (v *varyRecord) setNames(names string) bool {
 	all, ok := httpcache.MergeVary(string(v.names), names)
 	if !ok {
@@ -90,9 +90,9 @@ func (v *varyRecord) setNames(names string) bool {
 	return true
 }
 
-// varyNames returns the names by which a response varies and that a fetch forwards. The
-// others are in the key, or the cache evaluates them itself. A compressed response varies by
-// Accept-Encoding even if the backend does not state it: not every client can read it.
+// varyNames returns the field names by which a response varies, leaving out those that a fetch does not forward. Such
+// fields are already in the key, or the cache evaluates them itself. A compressed response varies by Accept-Encoding
+// even if the backend does not say so, because not every client can decode it.
 func varyNames(fields []l7.Field) (string, bool) {
 	names, ok := httpcache.VaryNames(fields)
 	if coding := l7.Header(fields).Get("content-encoding"); ok && coding != "" && !httpfield.EqualFold(coding, "identity") {

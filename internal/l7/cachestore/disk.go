@@ -60,8 +60,8 @@ type disk struct {
 	seed    siphash.Key
 	memory  uint64 // identifies the memory
 
-	joined    atomic.Bool // the file belongs to the memory, so that purges are recorded there
-	ready     atomic.Bool // its records are in the index, so new ones may be written
+	joined    atomic.Bool // the file belongs to this memory, so purges are written to it
+	ready     atomic.Bool // the disk's records are in the index, so new ones may be written
 	recording atomic.Bool
 }
 
@@ -81,7 +81,7 @@ func (s *Store) openDisks(disks []Disk) {
 	}
 }
 
-// closeDisks ends the use of the memory by goroutines that wait for a device.
+// closeDisks cuts off access to the memory for goroutines that are still waiting for a device.
 func (s *Store) closeDisks() {
 	var closing sync.WaitGroup
 	for _, d := range s.disks {
@@ -98,8 +98,8 @@ func (s *Store) closeDisks() {
 	s.closed = true
 }
 
-// use calls f, which may access the memory, but not a device. It reports false if the store is
-// closed. Goroutines that wait for a device may outlive it.
+// use calls f unless the store is closed, and reports whether it did. f may access the memory, but not a device. A
+// goroutine that waits for a device may outlive the store, so it must access the memory through use.
 func (s *Store) use(f func()) bool {
 	s.mapped.RLock()
 	defer s.mapped.RUnlock()
@@ -195,7 +195,7 @@ func (s *Store) onDisk(hash uint64) (*atomic.Uint64, entry) {
 	return nil, 0
 }
 
-// forget removes the record on a disk from the index.
+// forget removes from the index the entry for a key's copy on a disk.
 func (s *Store) forget(hash uint64) {
 	for at, e := s.onDisk(hash); at != nil; at, e = s.onDisk(hash) {
 		at.CompareAndSwap(uint64(e), 0)
@@ -240,8 +240,8 @@ func diskVacancy(b *bucket, hash, start uint64) (at *atomic.Uint64, old entry) {
 	return at, old
 }
 
-// hasOther reports whether the memory holds a different response for a key than the one fetched at the given time, or
-// the key is being fetched or refused.
+// hasOther reports whether the memory holds a response for the key other than the one fetched at the given time. It
+// also returns true if the key is being fetched or is refused.
 func (s *Store) hasOther(hash uint64, fetched int64) bool {
 	b := s.bucket(hash)
 	for i := range b {
@@ -279,7 +279,7 @@ func (d *disk) replaced(hash, place uint64) {
 // DiskStats holds a disk's statistics, as this process counts them.
 type DiskStats struct {
 	Name  string
-	Ready bool // the index has its records
+	Ready bool // the disk's records are in the index
 	Out   bool // out of use after errors
 	Count func(cachedisk.Event) uint64
 }

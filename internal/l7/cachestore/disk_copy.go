@@ -10,13 +10,13 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cachedisk"
 )
 
-// minLifetime is how long an object must stay fresh to be copied to a disk. Otherwise, frequent
-// short-lived objects would be written again and again.
+// minLifetime is how long an object must stay fresh to be copied to a disk. Without this limit, popular short-lived
+// objects would be written again and again.
 const minLifetime = 30 * time.Second
 
 // maintainDisks writes purges to the disks, and copies one segment's records to them. The caller holds lockMaintenance.
-// Records are also copied when they are evicted, but the most popular ones never are, and would be lost if the host
-// restarted.
+// Eviction also copies records, but the most popular records are never evicted. Without this function, they would be
+// lost when the host restarts.
 func (s *Store) maintainDisks() {
 	if len(s.disks) == 0 {
 		return
@@ -104,15 +104,16 @@ func (c *copies) write(d *disk) {
 		return
 	}
 	fetched := c.fetched
-	// First write all purge orders that the copies were checked against. Otherwise, if the host stopped in between, new
-	// orders would reuse their numbers.
+	// First write all purge orders that the copies were checked against. If the copies came first and the host then
+	// stopped, new orders would reuse the numbers of the unwritten ones, and the copies would seem already checked
+	// against them.
 	c.batch.Write(d.writeOrders, func(n int, hash, place uint64) {
 		d.s.use(func() { d.insert(hash, place, fetched[n], func(uint64) bool { return true }) })
 	})
 }
 
-// A copy begins with packedWords words. Behind them is what follows the header of the record in
-// memory: the key, the tags, the head and the body.
+// A copy begins with packedWords words of metadata. The key, the tags, the head and the body follow, as in the record
+// in memory.
 const packedWords = 8
 
 func pack(batch *cachedisk.Batch, o Object) bool {
@@ -182,10 +183,11 @@ func (s *Store) OnDisk(key []byte) bool {
 	return at != nil && !s.disks[e.disk()].Out()
 }
 
-// Restore fetches the object from a disk instead of a backend, and ends the Fill: then Find
-// returns the object, or Missing if the disk did not return it in time. Restore does not wait for
-// the disk. It calls post with the rest of the work, which belongs to the writer's goroutine. It
-// reports false, and has ended the Fill, if no disk can be asked.
+// Restore fetches the object from a disk instead of a backend, and ends the Fill. Afterwards Find returns the object,
+// or Missing if the disk did not deliver it in time.
+//
+// Restore does not wait for the disk. When the read has finished, the remaining work is passed to post, which must run
+// it on the writer's goroutine. If no disk can be asked, Restore ends the Fill at once and reports false.
 func (f *Fill) Restore(post func(func())) bool {
 	s, key, hash := f.w.s, f.key, f.hash
 	at, e := s.onDisk(hash)
@@ -209,10 +211,11 @@ func (f *Fill) Restore(post func(func())) bool {
 	return true
 }
 
-// restoreTick is how often a copy from a disk looks for free memory.
+// restoreTick is how often restore looks for free memory for a copy that was read from a disk.
 const restoreTick = 2 * time.Millisecond
 
-// restore puts a copy into the memory. A disk can be faster than the eviction, so it tries until giveUp.
+// restore puts a copy into the memory. A disk can deliver copies faster than eviction frees memory, so restore keeps
+// trying until giveUp.
 func (f *Fill) restore(c unpacked, ok bool, post func(func()), giveUp time.Time) {
 	if !ok {
 		f.Break()

@@ -11,12 +11,14 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// Nothing advances the marks of the copies on disks, so the floors in the memory's invalidation table would eventually
-// remove them all. Copies are compared with a second table instead. That table gets only the invalidations of tags, and
-// of URLs that appear in a Bloom filter of the copies. Each disk stores the table in its header.
+// The marks of copies on disks never advance. If copies were compared with the memory's invalidation table, its rising
+// floors would eventually invalidate them all. So copies are compared with a second table, which each disk stores in
+// its header. This table gets fewer invalidations: only those of tags, and those of URLs that appear in a Bloom filter
+// of the copies.
 //
-// The maintenance sets the bits of a URL before it checks the object, and an invalidation reads them
-// after it has swapped the clock. So the check fails, or the invalidation finds the bits.
+// No invalidation is lost while a copy is being made. The maintenance sets a URL's bits in the filter before it checks
+// the object, and an invalidation reads the bits after it has swapped the clock. So either the check fails, or the
+// invalidation finds the bits.
 
 const (
 	diskSinceBuckets = 1 << 14
@@ -47,9 +49,9 @@ func (s *Store) noteCopy(label uint32) {
 	}
 }
 
-// ageFilter replaces the older generation of the filter by an empty one when the disks no longer have
-// its records. It waits until each disk was overwritten twice, because a killed process can skip a
-// segment. The caller holds lockMaintenance.
+// ageFilter clears the older generation of the Bloom filter once the disks no longer hold any of that generation's
+// records. It waits until each disk has been overwritten twice, because a killed process can skip a segment. The caller
+// holds lockMaintenance.
 func (s *Store) ageFilter() {
 	for _, d := range s.disks {
 		if d.shared.file.Load() == 0 || d.shared.sequence.Load() < d.shared.aged.Load()+2*d.Segments() {
@@ -76,7 +78,7 @@ func (s *Store) labelOf(key []byte) uint32 {
 // mayHaveCopy reports whether a disk may have a record of the URL with this place.
 func (s *Store) mayHaveCopy(place uint64) bool {
 	for _, d := range s.disks {
-		if d.shared.file.Load() == 0 { // the filter lacks its records
+		if d.shared.file.Load() == 0 { // the disk's records are not in the filter yet
 			return true
 		}
 	}
@@ -135,7 +137,7 @@ func (d *disk) writeInvalidations() bool {
 	return true
 }
 
-// awaitLock reports false if another process holds a lock for longer than recordWait.
+// awaitLock takes a lock. It reports false if another process holds the lock for longer than recordWait.
 func (d *disk) awaitLock(lock int) (locked bool) {
 	for end := time.Now().Add(recordWait); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		if !d.s.use(func() { locked = d.s.lock(lock) }) || locked {
@@ -191,7 +193,7 @@ func (t sinceTable) last() (since uint64) {
 	return since
 }
 
-// inheritInvalidations gives a new memory the tables of the disks with this seed.
+// inheritInvalidations loads into a new memory the invalidation tables of all disks that have this seed.
 func (s *Store) inheritInvalidations(all []*inherited, seed siphash.Key) error {
 	merged := make(sinceTable, diskSinceBuckets)
 	for _, in := range all {

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// A node that is down keeps its copies on disk, so the invalidations that it has missed must outlive this node's memory
-// too. Each process writes the outbox to the disks when it exits, and a new memory loads it from there. After a crash
-// the saved outbox may be out of date, which only repeats invalidations.
+// Another node keeps its copies on disk while it is down. The invalidations that it misses meanwhile must therefore
+// outlive this node's memory. So each process writes the outbox to the disks when it exits, and a new memory loads it
+// from there. After a crash the saved outbox may be out of date, which only repeats invalidations.
 
 const (
 	// The saved outbox has a checksum, the number of names, the peers, and the last savedNames names.
@@ -32,7 +32,7 @@ func (o savedOutbox) announced() uint64 {
 	return binary.NativeEndian.Uint64(o[8:])
 }
 
-// copyOutbox returns nil if no name was announced.
+// copyOutbox returns the outbox in its on-disk format, or nil if no name was announced.
 func (s *Store) copyOutbox() savedOutbox {
 	if s.Announced() == 0 {
 		return nil
@@ -66,7 +66,7 @@ func (d *disk) writeAtExit() {
 	}
 }
 
-// readOutbox returns nil if the file has no complete outbox for this seed.
+// readOutbox reads the saved outbox. It returns nil if the file has no complete outbox for this seed.
 func readOutbox(f cachedisk.File, seed siphash.Key) savedOutbox {
 	o := make(savedOutbox, savedPeers)
 	if _, err := f.ReadAt(o, outboxPlace); err != nil || o.announced() == 0 {
@@ -104,8 +104,8 @@ func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 }
 
 // restore returns the ring with the saved names. If older names were not saved, it advances the counters in o by one
-// lap of the ring, except for nodes that still need those names. Unconfirmed then reports the names as lost for these
-// nodes.
+// lap of the ring. It skips the counters of nodes that still need the unsaved names. These nodes are then more than a
+// lap behind, so Unconfirmed reports their names as lost.
 func (o savedOutbox) restore() (ring []byte) {
 	ring, names := make([]byte, outboxSize*8), o[savedRing:]
 	first := o.announced() - uint64(len(names)/8)

@@ -13,9 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// Each disk has a copy of the ring of purge orders, because its records outlive the memory. A
-// record there has the number of the last order that it was checked against, and is compared with
-// newer ones when it is read. If more than ringSize orders are newer, it counts as purged.
+// Each disk has a copy of the ring of purge orders, because the disk's records outlive the memory. A record on disk
+// stores the number of the last order that it was checked against. When the record is read, it is checked against the
+// newer orders. If there are more than ringSize of those, the record counts as purged.
 
 // diskHeader is at the beginning of the file. The ring follows at ordersPlace, and the table of
 // invalidations at diskSincePlace, and the outbox at outboxPlace.
@@ -52,8 +52,8 @@ type inherited struct {
 	outbox savedOutbox
 }
 
-// inherit makes a new memory accept the records of the disks: it gets their seed and their purge
-// orders. Disks with another seed than the first one begin empty.
+// inherit copies the disks' seed and purge orders into a new memory, so that the records on the disks stay valid. A
+// disk whose seed differs from the first disk's starts empty.
 func (s *Store) inherit(have *format, disks []Disk) error {
 	var best *inherited
 	all := readAllInherited(disks)
@@ -80,7 +80,7 @@ func (s *Store) inherit(have *format, disks []Disk) error {
 	return err
 }
 
-// readAllInherited returns nil for the disks that do not respond in time.
+// readAllInherited calls readInherited for each disk. The result is nil for a disk that does not respond in time.
 func readAllInherited(disks []Disk) []*inherited {
 	type result struct {
 		disk int
@@ -103,7 +103,7 @@ func readAllInherited(disks []Disk) []*inherited {
 	return all
 }
 
-// readInherited returns nil if the file has no valid header.
+// readInherited reads what a new memory takes from a disk. It returns nil if the file has no valid header.
 func readInherited(f cachedisk.File) *inherited {
 	var h diskHeader
 	if _, err := f.ReadAt(h.bytes(), 0); err != nil || !h.valid() {
@@ -169,7 +169,8 @@ func (d *disk) record() {
 	}
 }
 
-// writeOrders reports whether the disk has all orders and invalidations.
+// writeOrders writes the purge orders and invalidations that the disk lacks, and reports whether the disk now has them
+// all.
 func (d *disk) writeOrders() bool {
 	// After an upgrade that resized the memory, draining workers still use the old memory, which no longer owns the
 	// disk.
@@ -212,8 +213,8 @@ func (d *disk) unrecorded() (from, last uint64, orders []byte) {
 // recordWait bounds how long AwaitRecord waits for the disks.
 const recordWait = 2 * time.Second
 
-// AwaitRecord returns when the disks have recorded the purges so far, so that these are effective
-// after a restart of the host. Disks that are out of use record them when they are used again.
+// AwaitRecord waits until the disks have recorded all purges so far, so that the purges survive a restart of the host.
+// A disk that is out of use records them when it comes back into use.
 func (s *Store) AwaitRecord(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, recordWait)
 	defer cancel()
@@ -229,8 +230,8 @@ func (s *Store) AwaitRecord(ctx context.Context) error {
 	return nil
 }
 
-// Flush returns when the disks in use have recorded the purges, the invalidations and the outbox, or after
-// 2 s. A process that exits without Close calls it, because a new memory knows only the disks.
+// Flush waits up to 2 s until the disks in use have recorded the purges, the invalidations and the outbox. A process
+// that exits without Close must call it, because a new memory learns these things only from the disks.
 func (s *Store) Flush() {
 	ctx, cancel := context.WithTimeout(context.Background(), recordWait)
 	defer cancel()

@@ -23,8 +23,8 @@ const (
 	maxHead = 256 << 10
 	maxTags = 4096
 
-	// unknownInline is the space in the first record for a body of unknown length. Many
-	// of them are short, and a fetch reserves its space until it ends.
+	// unknownInline is the space in the first record for a body of unknown length. It is small because many such bodies
+	// are short, and a fetch reserves the space until it ends.
 	unknownInline = 16 << 10
 )
 
@@ -52,7 +52,7 @@ type Fill struct {
 	copied bool  // see Copied
 	length int64 // announced body length; -1 if unknown
 	size   int64 // body bytes stored so far
-	head   part  // its segment stays open until the end, so that its size can grow
+	head   part  // the first record; its segment stays open until the fetch ends, so the record can grow
 	last   part  // the later slice being written
 
 	restores bool // the object comes from a disk
@@ -103,18 +103,19 @@ func (f *Fill) Head(head []byte, m Meta) error {
 	b := f.blank(m.Length, f.w.s.newVersion())
 	b.inline = unknownInline
 	if m.Length >= 0 {
-		// The record of a long body has the size of a later slice, so that eight of
-		// them fill a segment.
+		// For a long body, the first record is as large as the record of a later slice, so that eight records fill a
+		// segment.
 		shape := shapeOf(len(f.key), len(m.Tags), len(head))
 		b.inline = min(m.Length, max(segmentSize/8-int64(shape.body), 0))
 	}
 	return f.store(b, head, m, nil)
 }
 
-// Partial stores the head of a response with status 206 and ends the Fill. The object is Whole,
-// with the size Meta.Length, and has no bytes: Writer.BeginSlice fetches them. The caller
-// releases it. The slice that has the byte at offset is begun before others see the object; it
-// is nil if no memory is free, and for a negative offset.
+// Partial stores the head of a 206 response and ends the Fill. The returned object is Whole and has the size
+// Meta.Length, but holds no bytes yet; Writer.BeginSlice fetches them. The caller releases the object.
+//
+// Partial also begins the slice that contains offset, before others can see the object. slice is nil if no memory is
+// free or offset is negative.
 func (f *Fill) Partial(head []byte, m Meta, offset int64) (o Object, slice *Fill, err error) {
 	b := f.blank(m.Length, f.w.s.newVersion())
 	b.size, b.state = m.Length, Whole
@@ -177,7 +178,7 @@ func (f *Fill) store(b blank, head []byte, m Meta, body []byte) error {
 	return nil
 }
 
-// publish replaces the claim, or the record that is refreshed.
+// publish puts e into the index, in place of the claim or of the record being refreshed.
 func (f *Fill) publish(e entry) bool {
 	if !f.put(e) {
 		return false
@@ -207,7 +208,8 @@ func (f *Fill) put(e entry) bool {
 	return true
 }
 
-// replaceOld finds the record that is refreshed. The maintenance may have copied it.
+// replaceOld replaces the index entry of the record being refreshed with e. It has to search for the entry, because the
+// maintenance may have moved the record.
 func (f *Fill) replaceOld(e entry) bool {
 	s := f.w.s
 	b := s.bucket(f.hash)
@@ -230,20 +232,19 @@ func (f *Fill) replaceOld(e entry) bool {
 	return false
 }
 
-// Copied marks the object as the copy of one that another node fetched at the given time. Purge
-// orders since then remove it, because the other node may not have got them. The copy stays only
-// if it is requested again while it is new: the other node keeps the object anyway. Call it
-// before Head or Keep.
+// Copied marks the object as a copy of one that another node fetched at the given time. Purge orders issued since that
+// time apply to the copy, because the other node may have missed them. The copy survives eviction only if it is
+// requested again while it is new, since the other node keeps the object anyway. Call Copied before Head or Keep.
 func (f *Fill) Copied(fetched time.Time) {
 	f.copied = true
 	f.born = f.w.s.orderBefore(f.born, fetched)
 }
 
-// Unconfirmed leaves Object.Fetched as it is, because the refresh failed. Call it before Keep.
+// Unconfirmed makes the object keep its old Object.Fetched time, because the refresh failed. Call it before Keep.
 func (f *Fill) Unconfirmed() { f.started = f.old.Fetched() }
 
-// Continues makes the object as old as another fetch, whose response it stores under its own key. Call
-// it before Head.
+// Continues gives f the start time of another fetch. Use it when f stores that fetch's response under a different key.
+// Call it before Head.
 func (f *Fill) Continues(other *Fill) {
 	f.born, f.mark = min(f.born, other.born), min(f.mark, other.mark)
 }
@@ -267,8 +268,8 @@ func (f *Fill) Object() Object {
 	return o
 }
 
-// Append stores the next bytes of the body. It returns how many it stored: less than all only
-// with an error. After ErrFull the caller may try again with the rest.
+// Append stores the next bytes of the body and returns how many it stored. If that is less than len(p), it also returns
+// an error. After ErrFull the caller may try again with the rest.
 func (f *Fill) Append(p []byte) (int, error) {
 	defer f.notify()
 	n := 0
@@ -344,7 +345,7 @@ func (f *Fill) advance(n int) {
 	p.written += int64(n)
 	p.r.size.Store(p.written)
 	f.size += int64(n)
-	f.head.r.size.Store(f.size) // after the slice's size, because this size leads readers to the slice
+	f.head.r.size.Store(f.size) // last, because readers look for the slice as soon as they see the new total
 }
 
 // End completes the object. It reports false, and the object is broken, if the body is shorter
@@ -358,8 +359,8 @@ func (f *Fill) End() bool {
 	return true
 }
 
-// Refuse ends the fetch of a response that may not be stored, instead of Head. Until the given
-// time, Find and Begin return Refused for the key. Refusal returns the reason, which is below 32.
+// Refuse ends the fetch of a response that may not be stored. Call it instead of Head. Until the given time, Find and
+// Begin return Refused for the key, and Refusal returns reason. reason must be below 32.
 func (f *Fill) Refuse(until time.Time, reason uint8) {
 	f.publish(makeEntry(kindRefused, 0, f.hash, f.w.s.refusedPlace(until, reason)))
 	f.close(Broken)
@@ -376,8 +377,8 @@ func (s *Store) Accept(key []byte) {
 	}
 }
 
-// Break ends a fetch that failed. Before Head, the next Begin wins. After it, readers find the
-// object broken. The object of a refresh without a new head stays.
+// Break ends a fetch that failed. If Head has not been called, the next Begin gets the key, and an object that was
+// being refreshed stays. If Head has been called, readers find the new object broken.
 func (f *Fill) Break() {
 	if f.at != nil {
 		replace(f.at, f.entry, 0)

@@ -13,7 +13,7 @@ import (
 // response follow a zero byte. Purge orders look at the URL.
 func (s *Store) Find(key []byte, now time.Time) (Object, State) { return s.find(0, key, now, true) }
 
-// FindFor is Find with the pins of a thread. Any thread may release the object.
+// FindFor is like Find, but counts the pin in the given thread's lane. Any thread may release the object.
 func (s *Store) FindFor(thread int, key []byte, now time.Time) (Object, State) {
 	return s.find(uint8(thread%len(s.lanes)), key, now, true)
 }
@@ -35,7 +35,7 @@ func (s *Store) find(lane uint8, key []byte, now time.Time, count bool) (Object,
 			return o, state
 		}
 		if state != Missing {
-			other = state // possibly of another key with the same tag
+			other = state // may belong to another key with the same tag
 		}
 	}
 	return Object{}, other

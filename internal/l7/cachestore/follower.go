@@ -54,7 +54,7 @@ func (p Progress) Running() bool { return p.state == Fetching || p.state == Fill
 // State returns the state of the key.
 func (p Progress) State() State { return p.state }
 
-// Progress looks at the fetch of a key by another process, whose progress Follow does not report.
+// Progress polls the fetch of a key. Use it for fetches in other processes, which Follow cannot observe.
 func (s *Store) Progress(key []byte, now time.Time) Progress {
 	o, state := s.find(0, key, now, false)
 	if o.s == nil {
@@ -64,7 +64,7 @@ func (s *Store) Progress(key []byte, now time.Time) Progress {
 	return Progress{state, o.Version(), o.Size(), s.InvalidatedAt(key)}
 }
 
-// Leave ends the notifications. One that has begun may still arrive.
+// Leave ends the notifications. A notification that is already under way may still arrive.
 func (l *Follower) Leave() {
 	t := &l.fill.w.s.fetches
 	t.mu.Lock()

@@ -8,14 +8,13 @@ import (
 
 // # Why no reader sees foreign bytes
 //
-// All words that several processes change are sync/atomic values. Their operations have one
-// total order, and plain reads and writes stay on their side of them (the Go memory model).
+// All words that several processes change are sync/atomic values. Under the Go memory model, atomic operations have one
+// total order, and plain reads and writes are not reordered across them.
 //
-// Publication. A writer writes a record, then stores the index entry that refers to it. A
-// reader loads the entry, then reads the record. So it reads complete fields. Bytes that are
-// appended later are written before the record's size, which readers load first. Nothing that
-// a reader may read is written a second time, except single atomic words: the space that a
-// record gives back to its writer is behind its size.
+// Publication. A writer writes a record, then stores the index entry that refers to it. A reader loads the entry, then
+// reads the record, so it sees complete fields. Bytes that are appended later are written before the record's size,
+// which readers load first. Apart from single atomic words, nothing that a reader may read is written twice. A record
+// may give unused space back to its writer, but that space lies beyond the record's size.
 //
 // Reclamation. An index entry that refers to a segment proves that the segment is not reused.
 //
@@ -26,16 +25,19 @@ import (
 //	R4 read the record
 //	R5 decrease the pin
 //
-// If M2 reads the pin before R2, then M1 precedes R3 in the total order. R3 then finds another
-// value, and the reader drops the pin without R4. If M2 reads the pin between R2 and R5, the
-// segment waits. If M2 reads it after R5, R4 has ended. If e returns between R1 and R3 because
-// the segment was reused and a new record of the same tag begins at the same place, R3 proves
-// that the new record is in the index, and the reader reads that one.
+// There are three cases:
+//   - M2 reads the pin before R2. Then M1 precedes R3 in the total order, so R3 finds another value, and the reader
+//     drops the pin without R4.
+//   - M2 reads the pin between R2 and R5. Then the segment is not reused yet.
+//   - M2 reads the pin after R5. Then R4 has ended.
 //
-// M1 is complete: it begins when the segment is sealed, and only the writer that owns an open
-// segment makes entries that refer to it. It finds the entries by a walk over the records, which
-// begins at offset 0 and follows their sizes. A writer publishes a record when the walk can
-// reach it, and each later change of a size leaves it reachable.
+// The entry may also change and return to e between R1 and R3. That happens if the segment is reused and a new record
+// with the same tag begins at the same place. R3 then proves that the new record is in the index, and the reader reads
+// the new record.
+//
+// M1 misses no entry. It begins once the segment is sealed, and new entries for a segment are made only by its writer,
+// while the segment is open. M1 finds the entries by walking the records from offset 0, following their sizes. A writer
+// publishes a record only when this walk can reach it, and each later change of a size leaves it reachable.
 //
 // A killed process leaves every word either old or new. Its pins and its open segments remain
 // until another process gets its lock (process.go).
@@ -58,7 +60,7 @@ const (
 	kindEmpty     kind = iota
 	kindGhost          // a record of this tag was evicted from here; the place is free
 	kindDisk           // a disk holds a record with this tag; place: disk (3 bits) and unit (32 bits)
-	kindTentative      // a claim that others may still cancel; place: a number that no other has
+	kindTentative      // a claim that others may still cancel; place: a unique number, see claimNumber
 	kindClaimed        // the owner fetches the object; place: owner
 	kindRefused        // responses of this key are not stored; place: the end and the reason, see refusedPlace
 	kindStored         // place: segment (20 bits) and offset in units of 64 bytes (15 bits)
@@ -112,18 +114,18 @@ func replace(at *atomic.Uint64, old, with entry) bool {
 	}
 }
 
-// countHit counts a hit of the record that the entry refers to. A lost update costs nothing.
+// countHit counts a hit on the record that the entry refers to. A concurrent update may be lost, which is harmless.
 func countHit(at *atomic.Uint64, record entry) {
 	if now := entry(at.Load()); now.hits() < maxHits && now.same(record) {
 		at.CompareAndSwap(uint64(now), uint64(now.withHits(now.hits()+1)))
 	}
 }
 
-// reasonBits is the size of the caller's reason in the place of a refusal.
+// reasonBits is how many bits of a refusal's place hold the caller's reason.
 const reasonBits = 5
 
-// refusedPlace holds the end of a refusal, in seconds since the memory was created, and the
-// reason.
+// refusedPlace encodes a refusal for the place field of an entry: its end, in seconds since the memory was created, and
+// its reason.
 func (s *Store) refusedPlace(until time.Time, reason uint8) uint64 {
 	end := min(max(until.Unix()-s.header.created, 0), 1<<(35-reasonBits)-1)
 	return uint64(end)<<reasonBits | uint64(reason)&(1<<reasonBits-1)
@@ -139,14 +141,13 @@ func (s *Store) refuses(e entry, now time.Time) bool {
 
 // claim makes this process the one that fetches the key. At most one claim of a key exists:
 //
-// Each claimer first puts in a tentative entry, then looks at the whole bucket, and then turns
-// its entry into a claim by compare-and-swap. Of two claimers, the one that put in its entry
-// last sees the entry of the other. If that is tentative, it cancels it, and the other fails
-// to turn it. If that is a claim, it withdraws. An entry never moves inside its bucket, so
-// neither overlooks the other.
+// Each claimer inserts a tentative entry, scans the whole bucket, and then turns its entry into a claim by
+// compare-and-swap. If two claimers race, the later one sees the earlier one's entry. If that entry is still tentative,
+// the later claimer cancels it, and the earlier claimer's compare-and-swap fails. If the entry is already a claim, the
+// later claimer withdraws. The scan cannot miss an entry, because entries never move inside their bucket.
 //
-// Claims compare tags, not keys. With a probability of 2^-24, a request therefore waits for the fetch of another key,
-// does not find its object, and only then starts its own fetch.
+// Claims compare tags, not keys. So with a probability of 2^-24, a request waits for the fetch of a different key. It
+// then finds no object, and starts its own fetch.
 func (s *Store) claim(hash uint64, key []byte, now time.Time) (*atomic.Uint64, entry, State) {
 	b := s.bucket(hash)
 	for range 8 { // two claimers can cancel each other
@@ -173,8 +174,8 @@ func (s *Store) claim(hash uint64, key []byte, now time.Time) (*atomic.Uint64, e
 	return nil, 0, Fetching
 }
 
-// claimNumber tells two claims of a key apart, also within a process. Otherwise a claimer whose
-// entry was canceled could mistake the entry of another for its own.
+// claimNumber returns a number that tells two claims of a key apart, even within one process. Without it, a claimer
+// whose entry was cancelled could mistake another claimer's entry for its own.
 func (s *Store) claimNumber() uint64 { return ownerOf(s.process, s.claims.Add(1)) }
 
 // occupied returns the state of the key in its bucket. If own is not nil, it is the slot of the caller's tentative
@@ -203,9 +204,9 @@ func (s *Store) occupied(b *bucket, own *atomic.Uint64, hash uint64, key []byte,
 	return Missing
 }
 
-// vacancy selects the slot for a new entry: a free one, or else the one whose record has the fewest hits. It returns
-// hits = 1 if a record with the same tag was evicted from the bucket or is on a disk, because the object is then being
-// requested again.
+// vacancy selects the slot for a new entry: a free one, or else the one whose record has the fewest hits. hits is the
+// new entry's initial hit count. It is 1 if a record with the same tag was evicted from the bucket or is on a disk,
+// because the object has then been requested before.
 func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint64, old entry, hits uint64) {
 	best := 100
 	for i := range b {
@@ -247,10 +248,11 @@ func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint6
 	return at, old, hits
 }
 
-// costDisk is the cost of taking the slot of a record on a disk. Only free slots are cheaper.
+// costDisk ranks the slot of a record on a disk. vacancy takes the slot with the lowest cost, and only free slots cost
+// less.
 const costDisk = 2
 
-// insert publishes a record whose key no other process can store now.
+// insert publishes a record without a claim. The caller ensures that no other process can store the same key meanwhile.
 func (s *Store) insert(hash uint64, e entry, f *Fill) {
 	for range 8 {
 		at, old, hits := s.vacancy(s.bucket(hash), hash, f.started)

@@ -20,7 +20,8 @@ import (
 //	I2 write the time into the table             C2 compare the table with the mark
 //	I3 swap the clock to the time, or repeat     C3 store the clock of C1 as the mark
 //
-// A mark from before I3 is less than the time. A check that loads the clock after I3 finds the entry.
+// A mark stored before I3 is less than the new time. A check that loads the clock after I3 finds the time in the table.
+// So no check misses a finished invalidation.
 
 // Name identifies a URL or a tag in invalidations. It has 56 bits and is the same on all nodes.
 type Name uint64
@@ -163,7 +164,7 @@ func (s *Store) invalidated(o Object) bool {
 	return false
 }
 
-// lastInvalidation returns the latest time that read finds in a table for the URL and the tags of an object.
+// lastInvalidation looks up an object's URL and tags in t, using the function read, and returns the latest time found.
 func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) uint64, key, tags []byte) uint64 {
 	if len(urlOf(key)) == 0 {
 		return 0 // a later slice, which readers reach only through its object
@@ -177,8 +178,8 @@ func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) u
 	return since
 }
 
-// invalidatedSince reports whether an object was invalidated after a time. It ignores the floors, which
-// would reject all old objects of other nodes.
+// invalidatedSince reports whether an object was invalidated after t. It ignores the floors, because with them every
+// old object from another node would count as invalidated.
 func (s *Store) invalidatedSince(t time.Time, key, tags []byte) bool {
 	since := s.lastInvalidation(s.since, (*sinceBucket).exact, key, tags)
 	if s.HasDisks() { // the disks also know invalidations from earlier memories

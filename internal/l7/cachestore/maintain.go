@@ -44,7 +44,7 @@ func (s *Store) runMaintenance() {
 	}
 }
 
-// maintain does a part of the work. It reports false if another process is at work.
+// maintain does one round of maintenance. It reports false if another process holds the maintenance lock.
 func (s *Store) maintain() bool {
 	if !s.lock(lockMaintenance) {
 		return false
@@ -146,7 +146,7 @@ func (s *Store) scanSegments() *segmentScan {
 	return t
 }
 
-// addOldest keeps the oldest segments in order.
+// addOldest inserts a into a sorted list that keeps only the oldest segments.
 func addOldest(list []aged, a aged) []aged {
 	if len(list) == readySegments {
 		if a.age > list[len(list)-1].age {
@@ -174,8 +174,8 @@ func (t *segmentScan) victim() (uint32, bool) {
 	return oldest.segment, true
 }
 
-// evict removes the records of a segment from the index. It first copies those with hits, the
-// most frequent ones first, up to half of the segment, so that each eviction frees memory.
+// evict removes a segment's records from the index. First it copies the records that had hits to another segment, most
+// hits first. It copies at most half a segment, so that each eviction frees memory.
 func (s *Store) evict(segment uint32) {
 	s.save(segment)
 	queue := stateOf(s.segments[segment].Load())
@@ -239,8 +239,8 @@ func (s *Store) placeOf(o Object) *atomic.Uint64 {
 	return nil
 }
 
-// free makes a retired segment ready, unless a reader has it pinned. Sockets may still refer to
-// pages that sendfile has sent, so these are replaced.
+// free makes a retired segment ready, unless a reader has it pinned. If sendfile has sent from the segment, its pages
+// are replaced, because sockets may still refer to them.
 func (s *Store) free(segment uint32) bool {
 	if s.pinned(segment) {
 		return false
@@ -258,8 +258,8 @@ func (s *Store) free(segment uint32) bool {
 	return s.populate(segment)
 }
 
-// populate allocates the pages, so that the event loops have no page faults. It fails if the
-// memory limit of the host or the service is reached, and a write would kill the process.
+// populate allocates a segment's pages in advance, so that the event loops have no page faults. It fails if the host or
+// the service has reached its memory limit. Writing to the segment in that state would kill the process.
 func (s *Store) populate(segment uint32) bool {
 	at := s.parts.data + int64(segment)*segmentSize
 	pages := s.memory[at : at+segmentSize]
@@ -274,8 +274,8 @@ func (s *Store) populate(segment uint32) bool {
 // may spend milliseconds searching and moving pages.
 const hugePageRetry = 10 * time.Second
 
-// populateHuge allocates one huge page, whatever shmem_enabled is. This takes a quarter of the time of
-// 512 small pages, and sendfile costs less from it. It needs Linux 6.1.
+// populateHuge allocates one huge page, regardless of the kernel's shmem_enabled setting. That takes a quarter of the
+// time that 512 small pages take, and makes sendfile cheaper. It needs Linux 6.1.
 func (s *Store) populateHuge(pages []byte) bool {
 	if time.Since(s.noHugePage) < hugePageRetry || unix.Madvise(pages[:pageSize], unix.MADV_POPULATE_WRITE) != nil {
 		return false

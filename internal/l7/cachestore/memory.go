@@ -27,16 +27,16 @@ import (
 )
 
 const (
-	// SliceSize is how many bytes of a body one record stores at most: 256 KiB less the
-	// header, so that eight fill a segment. A longer body continues in records of its own, so
-	// that a slow reader needs only one of them.
+	// SliceSize is the most body bytes that one record stores: 256 KiB minus the record header, so that eight records
+	// fill a segment. A longer body continues in further records, so that a slow reader needs only one record at a
+	// time.
 	SliceSize = segmentSize/8 - 192
 
 	// MinSize is the smallest memory that Create accepts.
 	MinSize = 32 << 20
 
-	// segmentSize is the unit of eviction. It is a huge page, because the kernel zeroes a
-	// hole in a part of a huge page in place, and a socket may still refer to that page.
+	// segmentSize is the unit of eviction. It equals the size of a huge page. If a hole is punched into only part of a
+	// huge page, the kernel zeroes that part in place, while a socket may still be sending from it.
 	segmentSize = 2 << 20
 
 	magic = cachedisk.Magic
@@ -109,7 +109,7 @@ type parts struct {
 // arrange returns the parts of a memory that stores up to size bytes.
 func arrange(size int64) parts {
 	var p parts
-	p.bucketCount = size / 2048 // an index entry per 256 bytes costs a 32nd of the memory
+	p.bucketCount = size / 2048 // one 8-byte entry per 256 bytes, so the index takes 1/32 of the memory
 	p.segmentCount = min((size-p.bucketCount*int64(unsafe.Sizeof(bucket{})))/segmentSize, maxSegments)
 	p.processes = pageSize
 	p.orders = p.processes + maxProcesses*int64(unsafe.Sizeof(process{}))
@@ -277,8 +277,8 @@ func (s *Store) mapMemory(disks []Disk) error {
 	s.memory = unsafe.Slice((*byte)(base), size)
 	advice := unix.MADV_HUGEPAGE
 	if os.Getpagesize() > pageSize {
-		// A huge page would have several segments. The kernel then writes zeros instead of
-		// replacing the pages of one segment, also into what sendfile has not sent yet.
+		// With larger huge pages, several segments would share one page. To free one segment, the kernel would then
+		// zero its bytes instead of replacing its pages, including bytes that sendfile has not sent yet.
 		advice = unix.MADV_NOHUGEPAGE
 	}
 	_ = unix.Madvise(s.memory, advice) // fails in a kernel without huge pages

@@ -22,14 +22,16 @@ func lap(number uint64) uint64 { return (number/outboxSize + 1) << nameBits }
 
 const nameMask = 1<<nameBits - 1
 
-// Announce adds a name to the outbox and returns the number of names up to it. It never blocks or fails.
+// Announce adds a name to the outbox and returns its sequence number, which counts all names so far. It never blocks or
+// fails.
 func (s *Store) Announce(n Name) uint64 {
 	count := &s.header.announced
 	for {
 		number := count.Load()
 		at := &s.outbox[number%outboxSize]
 		old := at.Load()
-		// Write the entry before counting it. Any process may count it, so a killed process leaves no gap.
+		// Write the entry first, then advance the counter. Any process may advance the counter, so a writer that is
+		// killed in between leaves no gap.
 		taken := old&^nameMask == lap(number)
 		won := !taken && count.Load() == number && at.CompareAndSwap(old, lap(number)|uint64(n))
 		if taken || won {

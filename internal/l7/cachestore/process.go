@@ -65,8 +65,8 @@ type lane struct {
 // maxLanes bounds the lanes of a process, because each maintenance tests the lock of each one.
 const maxLanes = 64
 
-// addLanes takes entries until the process has n lanes. It leaves half of the entries to processes; if the others are
-// used, threads share lanes.
+// addLanes takes process entries until this process has n lanes. It leaves half of all entries for other processes. If
+// the remaining half is used up, threads share lanes.
 func (s *Store) addLanes(n int) {
 	for i := maxProcesses - 1; i >= maxProcesses/2 && len(s.lanes) < min(n, maxLanes); i-- {
 		if i != s.process && s.lock(i) {
@@ -75,7 +75,7 @@ func (s *Store) addLanes(n int) {
 	}
 }
 
-// occupyEntry makes an entry a lane of this process, which holds its lock.
+// occupyEntry turns entry i into a lane of this process. The process must hold the entry's lock.
 func (s *Store) occupyEntry(i int) {
 	s.releaseEntry(i)
 	s.processes[i].pid.Store(uint64(os.Getpid()))
@@ -111,7 +111,7 @@ func (s *Store) releaseEntry(i int) {
 // releaseDeadEntries looks for entries whose process ended without leaving.
 func (s *Store) releaseDeadEntries() {
 	for i := range s.processes {
-		isOwn := func(l lane) bool { return l.entry == i } // the process would get its own lock again
+		isOwn := func(l lane) bool { return l.entry == i } // locking an own entry would succeed, and make it look dead
 		if s.processes[i].used.Load() != 0 && !slices.ContainsFunc(s.lanes, isOwn) && s.lock(i) {
 			s.releaseEntry(i)
 			s.unlock(i)

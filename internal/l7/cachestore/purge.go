@@ -101,8 +101,8 @@ func (s *Store) Purges() (last, finished uint64) {
 	return s.header.clock.Load(), s.header.swept.Load()
 }
 
-// Tag returns the number of a tag for Meta.Tags. Its lower half is the name of the tag, by which other
-// nodes invalidate it. Clients cannot predict the upper half.
+// Tag returns the hash of a tag for Meta.Tags. Its lower half is the tag's Name, which other nodes use to invalidate
+// the tag. Clients cannot predict the upper half.
 func (s *Store) Tag(tag []byte) uint64 {
 	return s.header.seed.Sum(tag)<<32 | uint64(TagName(tag))
 }

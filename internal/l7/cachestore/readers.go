@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// The readers of a growing body may be in other processes than its fetch, and may be killed. So they
-// signal to the fetch by leases, which expire unless they are renewed.
+// The readers of a growing body may run in a different process from its fetch, and may be killed. So they signal to the
+// fetch through leases, which expire unless they are renewed.
 
 // LeaseTime is how long MarkRead and Pause apply.
 const LeaseTime = time.Second
@@ -27,16 +27,15 @@ func leaseAt(now time.Time) uint32 {
 	return max(uint32(now.UnixNano()/int64(leaseUnit)), leaseClosed+1)
 }
 
-// isValid reports whether a lease applies. A time in the future counts as well, because each event
-// loop reads the clock once per turn.
+// isValid reports whether a lease still applies. A renewal time in the future is valid too: each event loop reads the
+// clock only once per turn, so now may lag behind another loop's time.
 func isValid(renewed uint32, now time.Time) bool {
 	age := int32(leaseAt(now) - renewed)
 	return renewed > leaseClosed && max(age, -age) < int32(LeaseTime/leaseUnit)
 }
 
-// MarkRead records that a request reads a Filling object, other than the request that caused its fetch.
-// The store then keeps each new slice for LeaseTime, so that the reader can pin it. MarkRead reports
-// false after Fill.Abandon.
+// MarkRead records that a Filling object has a reader besides the request that caused its fetch. The store then keeps
+// each new slice for LeaseTime, so that the reader can pin it. MarkRead reports false after Fill.Abandon.
 func (o Object) MarkRead(now time.Time) bool {
 	for at := leaseAt(now); ; {
 		old := o.r.read.Load()
@@ -67,8 +66,8 @@ func (o Object) Reach(offset int64) {
 // Lead returns the highest offset that a reader has passed to Reach.
 func (o Object) Lead() int64 { return o.r.lead.Load() }
 
-// Pause stops the fetch of a Filling object while it is more than SliceSize ahead of Lead, so no reader
-// waits for a paused fetch. It applies until Resume, at most for LeaseTime.
+// Pause asks the fetch of a Filling object to stop. The fetch stops only while it is more than SliceSize ahead of Lead,
+// so no reader ever waits for a paused fetch. The pause lasts until Resume, or at most for LeaseTime.
 func (o Object) Pause(now time.Time) { o.r.paused.Store(leaseAt(now)) }
 
 // Resume ends a Pause, even one that another reader requested.
@@ -123,7 +122,8 @@ func (p *Slice) Extend(next Slice) bool {
 // InParts reports whether Fill.Partial stored the object.
 func (o Object) InParts() bool { return o.inline == 0 && o.Size() > 0 }
 
-// InOnePiece reports whether the pin of a Whole object keeps its whole body.
+// InOnePiece reports whether the whole body of a Whole object is in its first record, so that pinning the object pins
+// all of it.
 func (o Object) InOnePiece() bool { return o.Size() <= int64(o.inline) }
 
 // Old returns the object that a refresh replaces. The caller releases it.

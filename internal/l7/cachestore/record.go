@@ -50,7 +50,8 @@ type record struct {
 
 const recordSize = int64(unsafe.Sizeof(record{}))
 
-// record returns the header at an offset of a segment. The caller has checked both.
+// record returns the record header at an offset in a segment. The caller has checked that the segment and the offset
+// are in range.
 func (s *Store) record(segment uint32, at int64) *record {
 	return (*record)(unsafe.Pointer(&s.memory[s.parts.data+int64(segment)*segmentSize+at]))
 }
@@ -137,13 +138,13 @@ func (o Object) Key() []byte {
 // Head returns the head as it was stored.
 func (o Object) Head() []byte { return o.part(o.shape.head, o.shape.body) }
 
-// body returns the bytes so far that are in this record.
+// body returns the body bytes that this record holds so far.
 func (o Object) body() []byte {
 	return o.part(o.shape.body, o.shape.body+uint32(min(o.Size(), int64(o.inline))))
 }
 
-// State returns Filling, Whole or Broken. A reader that follows a fetch loads the state before
-// the size: the size of a whole object is final.
+// State returns Filling, Whole or Broken. A reader that follows a fetch must call State before Size, because the size
+// is final only once the state is Whole.
 func (o Object) State() State {
 	word := o.r.state.Load()
 	if state := State(word); state != Filling || o.s.alive(word>>8) {

@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// segmentState is the lower part of a segment's word. The states follow each other in this
-// order. The rest of the word is the process that owns an open segment, or the age of a sealed
-// one, which orders the queues.
+// segmentState is the lower part of a segment's word. A segment passes through the states in the order listed. For an
+// open segment, the rest of the word names the owning process. For a sealed segment, it holds the segment's age, which
+// orders the queues.
 type segmentState uint64
 
 const (
@@ -38,8 +38,8 @@ func (s *Store) abandon(segment uint32, process int) {
 	}
 }
 
-// takeReady returns a ready segment and makes this process its owner. It leaves at least leave segments to the
-// maintenance, which needs them to copy records that were requested again.
+// takeReady returns a ready segment and makes this process its owner. The parameter leave is how many ready segments
+// must remain for the maintenance, which needs them to copy records that were requested again.
 func (s *Store) takeReady(leave int) (uint32, bool) {
 	left := s.readyHints()
 	if left <= s.reserve()/2 {

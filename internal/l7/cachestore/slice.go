@@ -29,9 +29,9 @@ func (p Slice) From(n int64) Slice {
 	return p
 }
 
-// File returns the descriptor of the memory and the offset of the part in it, for sendfile. The
-// socket then refers to the pages of the cache, also after Release, so the store replaces the
-// pages before it uses the segment again. This costs about as much CPU time as to copy them twice.
+// File returns the memory's descriptor and the part's offset in it, for sendfile. The socket then refers to the cache's
+// pages even after Release, so the store replaces these pages before it reuses the segment. Replacing them costs about
+// as much CPU time as copying them twice.
 func (p Slice) File() (fd int, offset int64) {
 	if sent := &p.s.sent[p.segment]; sent.Load() == 0 {
 		sent.Store(1)
@@ -56,7 +56,7 @@ func (o Object) Body(offset int64) (Slice, bool) {
 	}
 	number, start, _ := o.slice(offset)
 	if number < 0 {
-		o.s.pinCount(o.lane, o.segment).Add(1) // the object's own pin proves that the segment is there
+		o.s.pinCount(o.lane, o.segment).Add(1) // safe, because the object's own pin keeps the segment from being reused
 		return Slice{o.s, o.at + int64(o.shape.body) + offset, uint32(min(size, int64(o.inline)) - offset), o.segment, o.lane}, true
 	}
 	key := sliceKey(o.r.version, number)
@@ -73,8 +73,8 @@ func (o Object) Body(offset int64) (Slice, bool) {
 	return Slice{o.s, p.at + int64(p.shape.body) + within, uint32(n), p.segment, p.lane}, true
 }
 
-// slice returns the number, the start and the longest end of the slice that has the byte at
-// offset. The first slice is in the record of the object and has the number -1.
+// slice returns the number and the start of the slice that contains offset, and the end that the slice has when it is
+// full. The first slice is in the object's own record and has the number -1.
 func (o Object) slice(offset int64) (number, start, end int64) {
 	inline := int64(o.inline)
 	if offset < inline {
@@ -123,7 +123,8 @@ func (o Object) SliceKey(offset int64) []byte {
 	return key[:]
 }
 
-// sliceKey is the key of a later slice. Keys of callers begin with a URL, never with 0.
+// sliceKey returns the key of a slice after the first. It begins with a zero byte, so it cannot collide with a caller's
+// key, which begins with a URL.
 func sliceKey(version uint64, number int64) (key [17]byte) {
 	binary.LittleEndian.PutUint64(key[1:], version)
 	binary.LittleEndian.PutUint64(key[9:], uint64(number))

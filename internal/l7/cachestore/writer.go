@@ -67,8 +67,8 @@ func (w *Writer) sealIdle(g *openSegment) {
 	}
 }
 
-// allocate reserves size bytes, a multiple of unit, for a record. The record exists for others
-// when its extent is stored. The caller calls finish in the end.
+// allocate reserves size bytes for a record; size is a multiple of unit. Others see the record only once its extent is
+// stored. The caller must eventually call finish.
 func (w *Writer) allocate(size int64) (*openSegment, int64, bool) {
 	old := w.current
 	if old != nil {
@@ -201,7 +201,7 @@ func (w *Writer) finish(p *part) {
 	w.sealIdle(g)
 }
 
-// copyOn stores a complete record once more, in the queue of the writer.
+// copyOn copies a complete record into the writer's segment, and thus into the writer's queue.
 func (w *Writer) copyOn(o Object) (part, bool) {
 	body := o.body()
 	p := part{reserved: roundUp(int64(o.shape.body)+int64(len(body)), unit), written: int64(len(body))}
@@ -218,8 +218,8 @@ func (w *Writer) copyOn(o Object) (part, bool) {
 	r.inline.Store(int64(len(body)))
 	r.size.Store(o.r.size.Load())
 	r.mark.Store(o.r.mark.Load())
-	// A soft purge changes the expiry first and the order number second. Copying them in the opposite sequence ensures
-	// that a purge that the copy misses is applied again.
+	// A soft purge changes the expiry first and the order number second. Copy them in the opposite sequence. If the
+	// copy then misses the new expiry, it has the old order number too, so the purge is applied again.
 	r.checked.Store(o.r.checked.Load())
 	r.expires.Store(o.r.expires.Load())
 	r.refresher.Store(0) // the worst case is a second refresh

@@ -12,10 +12,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// With Rate.InFlight, each request holds a lease at the owners of its key. It acquires the lease in the same way as it
-// passes a rate limit (rates.go), and releases it when it ends. Each sweep renews the lease at the current owners. A
-// new owner therefore soon counts the requests that began before it took over, and a dead node's requests stop
-// counting.
+// With Rate.InFlight, each request holds a lease at the owners of its key. The request acquires the lease in the same
+// way as it passes a rate limit (rates.go), and releases the lease at its end. Each sweep renews the lease at the key's
+// current owners. So a new owner soon counts the requests that began before it took over. And the requests of a dead
+// node stop counting, because nobody renews their leases.
 
 const (
 	// leaseTime is how long an owner counts a request without a renewal.

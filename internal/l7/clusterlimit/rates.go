@@ -22,12 +22,12 @@ import (
 //
 // If the owner does not answer within RateWait, the node counts the request against its own share of the rate. But the
 // owner may merely be busy, and may have given the whole rate to other nodes. So until OwnerSilence has passed, a
-// request continues only if it finds the share unused, and the others wait. A late owner thus causes no wrong
-// rejection, and lets at most one extra request of a burst through on each node.
+// request continues only if no other recent request has used the share. All other requests keep waiting for the owner.
+// A late owner thus causes no wrong rejection, and each node lets at most one extra request of a burst through.
 //
-// The nodes notice a membership change at different times. So for a while after one, both the former and the new owner
-// of a key must allow a request. They are asked in the order of their names. That way one of them sees the requests of
-// all nodes, and two requests cannot each use up the last permit at a different owner.
+// The nodes notice a membership change at different times. So for a while after a change, both the former and the new
+// owner of a key must allow a request. All nodes ask the owners in the same order, by name. That way one owner sees the
+// requests of all nodes, and two requests cannot each use up the last permit at a different owner.
 
 const (
 	// DefaultRateWait is the time after which an owner is late.
@@ -116,7 +116,8 @@ func (q *rateCheck) noteDelay(r stock.Rate, result time.Duration) (wait time.Dur
 }
 
 // rateAtOwner returns the rate that the next owner applies. Requests may reach a second owner in a different order, so
-// it gets half an interval of extra tolerance. It then allows every burst that the first owner allowed.
+// that owner gets half an interval of extra tolerance. With it, the second owner allows every burst that the first one
+// allowed.
 func (q *rateCheck) rateAtOwner() stock.Rate {
 	r := q.rate
 	if q.next > 0 {
@@ -184,7 +185,7 @@ func (q *rateCheck) answered(wait time.Duration, ok bool) {
 	case q.lease != nil && wait > 0:
 		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1] // this owner needs no release
 	case q.lease == nil && n == q.current:
-		q.reserve(shareOf(q.rate, q.nodes)) // so that the share is used up if the owner is late or dies now
+		q.reserve(shareOf(q.rate, q.nodes)) // count it in the share too, in case the owner is late or dies next
 	}
 	q.proceed(wait)
 }
@@ -275,7 +276,7 @@ func (b *rateBatch) receive(answer string, ok bool) {
 	b.thread.Loop.Post(b.finish)
 }
 
-// late continues the requests that need no answer after RateWait.
+// late runs after RateWait. It continues the requests that can proceed without the owner's answer.
 func (b *rateBatch) late() {
 	t := b.thread
 	if b.timer == nil || b.waits != nil {

@@ -26,8 +26,9 @@ type SnapshotBuilder struct {
 	ClusterSecret func() *[32]byte
 }
 
-// StageBuilder returns the stage for filters[at] of a route, or nil if that filter needs none of this kind. The filters
-// after it have their stages already.
+// StageBuilder builds one kind of stage, such as the cache. It returns the stage for a route's filter at index at, or
+// nil if that filter does not need this kind. Stages are built from the last filter to the first, so the filters after
+// index at already have theirs.
 type StageBuilder func(c *config.Config, r *config.Route, filters []Filter, at int, files *certs.Files) (Stage, error)
 
 // Prepare builds a configuration for Commit. files holds the contents of all files that cfg names, and gen is the

@@ -24,9 +24,9 @@ type accessSettings struct {
 //
 //	access: { allow: [10.0.0.0/8], deny: [10.6.0.0/16] }
 //
-// The longest matching prefix decides. Addresses without a match are allowed only if the
-// allow list is empty. Behind trusted proxies the client is the one that they name. On a
-// listener, it also resets connections without requests: those of tcp, tls and passthrough.
+// The longest matching prefix decides. Addresses without a match are allowed only if the allow list is empty. Behind
+// trusted proxies, the filter checks the client address that they report. On a listener, the filter also handles tcp,
+// tls and passthrough connections, which carry no requests, by resetting those that it rejects.
 func access(n config.Node) (l7.Filter, error) {
 	var c accessSettings
 	if err := n.Decode(&c); err != nil {

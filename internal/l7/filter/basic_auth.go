@@ -37,9 +37,8 @@ type basicAuthSettings struct {
 //	  file: /etc/lbd/shop.htpasswd     # more users, a line of name:hash each
 //	  header: x-user                   # carries the name to the backend
 //
-// Hashes are slow on purpose, so they run off the loop and on half of the cores at most. Their
-// results are cached by a keyed hash of name and password, until the settings or the file
-// change.
+// Password hashes are slow on purpose, so they are computed outside the event loop, on at most half of the cores. The
+// results are cached until the settings or the file change. The cache key is a keyed hash of name and password.
 func basicAuth(n config.Node) (l7.Filter, error) {
 	var c basicAuthSettings
 	if err := n.Decode(&c); err != nil {
@@ -71,8 +70,8 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 	}
 	f.Identity = []string{strings.ToLower(c.Header)}
 	f.Request = func(s *l7.Session) (*l7.Response, error) {
-		// The header is set in the client's request, because in an Upstream phase this
-		// Blocking filter would leave the loop again.
+		// Set the header in the client's request now. This filter is Blocking, so doing it in an Upstream phase would
+		// leave the event loop a second time.
 		if res, err := a.request(s); res != nil || err != nil {
 			return res, err
 		}
@@ -150,8 +149,8 @@ func (a *authenticator) addFile(f config.File) error {
 	return nil
 }
 
-// needsNoHash parses the credentials and reports whether their result is known without
-// a hash.
+// needsNoHash parses the credentials and reports whether they can be accepted or rejected without computing a password
+// hash.
 func (a *authenticator) needsNoHash(s *l7.Session) bool {
 	c := a.credentials.Of(s)
 	a.parse(c, s.Request.Header.Get("authorization"))
@@ -205,7 +204,7 @@ func (a *authenticator) verify(s *l7.Session, c *credentials) error {
 	hash, exists := a.hashes[c.name]
 	if !exists || !hash.MatchesPassword(c.password) {
 		if !exists || hash.Cost < a.dummy.Cost {
-			a.dummy.MatchesPassword(c.password) // so that the time does not tell which names exist
+			a.dummy.MatchesPassword(c.password) // take as long as for a known user, so that timing does not reveal names
 		}
 		a.rejected.add(&c.digest)
 		return a.challenge

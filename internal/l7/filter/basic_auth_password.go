@@ -28,7 +28,7 @@ var (
 	shaCrypt = regexp.MustCompile(`^\$[56]\$(?:rounds=([1-9]\d{3,8})\$)?[^$=]{1,16}\$(?:[./\w]{43}|[./\w]{86})$`)
 )
 
-// maxRounds of SHA-crypt take about as long as bcrypt with config.MaxPasswordCost.
+// maxRounds limits the rounds of SHA-crypt. That many take about as long as bcrypt with config.MaxPasswordCost.
 const maxRounds = 1_000_000
 
 // parsePasswordHash reads a hash of bcrypt, SHA-crypt ($5$, $6$), MD5-crypt ($apr1$, $1$) or SHA-1 ({SHA}, {SSHA}). It rejects

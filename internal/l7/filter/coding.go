@@ -97,7 +97,7 @@ func (s *stream) compress(p []byte, end bool) ([]byte, error) {
 	return s.out.Bytes(), err
 }
 
-// release returns the stream to its coding for reuse. The response need not have ended.
+// release returns the stream to its coding's idle list for reuse. The response need not have ended.
 func (s *stream) release() {
 	const keep = 256 << 10
 	if s.out.Cap() <= keep {

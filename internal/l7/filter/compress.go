@@ -32,9 +32,9 @@ type compressSettings struct {
 // because each takes 1 to 2 MiB. It sends further ones uncompressed, and counts them as
 // the event "busy".
 //
-// Responses to HEAD and with status 304 get the same fields as those to GET: the proxy
-// weakens the ETag and removes Accept-Ranges. In If-Match the backend gets its strong ETag
-// again. Do not compress pages that contain both secrets and text from the request (BREACH).
+// 304 responses and responses to HEAD get the same fields as a compressed response to GET: the proxy weakens the ETag
+// and removes Accept-Ranges. If a client sends the weakened tag in If-Match, the backend gets its strong ETag back. Do
+// not compress pages that contain both secrets and text from the request (BREACH).
 func compress(n config.Node) (l7.Filter, error) {
 	var c compressSettings
 	if err := n.Decode(&c); err != nil {

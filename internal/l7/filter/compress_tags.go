@@ -11,9 +11,9 @@ import (
 // backendTags restores the backend's entity tags in conditional requests. Compression turns the backend's ETag "1" into
 // W/"1". If-Match compares strongly (RFC 9110, section 13.1.1), so without this every update would get a 412.
 //
-// Some backends send weak tags themselves and expect them in If-Match, as FHIR and OData specify.
-// Such a tag stays weak if the route has sent no strong ones, or has recently sent this one. A wrong
-// decision causes a 412, and never a lost update.
+// Some backends send weak tags themselves and expect them in If-Match, as FHIR and OData specify. So a tag in If-Match
+// stays weak in two cases: the route's backends have never sent a strong tag, or they have recently sent this weak tag.
+// A wrong decision causes a 412, and never a lost update.
 type backendTags struct {
 	sentStrong, sentWeak atomic.Bool
 	weak                 [1024]atomic.Uint32 // hashes of recent weak tags
@@ -27,8 +27,8 @@ func (b *backendTags) entry(tag string) (*atomic.Uint32, uint32) {
 	return &b.weak[hash%uint64(len(b.weak))], uint32(hash>>32) | 1
 }
 
-// observe notes the ETag of a response before compression. It writes only changes, because all
-// threads share the memory.
+// observe records the ETag of a response before compression. It writes only if something has changed, because all
+// threads share this memory.
 func (b *backendTags) observe(tag string) {
 	sent := &b.sentStrong
 	if strings.HasPrefix(tag, "W/") {
@@ -49,7 +49,7 @@ func (b *backendTags) isOwn(tag string) bool {
 }
 
 // restore is the Request phase. It edits If-Match, and WebDAV's If (RFC 4918, section 10.4). It leaves range requests
-// alone. Their condition must fail, because the client would append uncompressed bytes to compressed ones.
+// alone, so that their condition fails. If it succeeded, the client would append uncompressed bytes to compressed ones.
 func (b *backendTags) restore(s *l7.Session) (*l7.Response, error) {
 	h := s.Request.Header
 	for i := range h {

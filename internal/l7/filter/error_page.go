@@ -38,10 +38,10 @@ var pageTypes = map[string]string{
 //
 //	error_page: { file: /etc/lbd/sorry.html, status: 502-504 }
 //
-// These are errors, and the responses of routes with `respond` and without a body. Status and
-// other fields stay as they are, such as Retry-After. Clients that do not accept the type of
-// the page get the proxy's text, and gRPC clients their status. Responses of backends change
-// only with `backends`. The page applies to errors of the filters after this one.
+// These are errors, and the responses of routes that have `respond` without a body. The status and fields such as
+// Retry-After stay as they are. Clients that do not accept the page's media type get the proxy's text, and gRPC clients
+// get their gRPC status. Backend responses are replaced only if `backends` is set. The page applies to errors from the
+// filters after this one.
 func errorPage(n config.Node) (l7.Filter, error) {
 	var c errorPageSettings
 	if err := n.Decode(&c); err != nil {
@@ -85,9 +85,9 @@ func errorPage(n config.Node) (l7.Filter, error) {
 	}}, nil
 }
 
-// accepts reports whether a client expects a media type: its Accept field (RFC 9110, section
-// 12.5.1) lists it, or lists no specific type. Scripts in browsers list application/json and
-// any type, but cannot read a page.
+// accepts reports whether a client expects a media type: its Accept field (RFC 9110, section 12.5.1) lists that type,
+// or lists no specific type. A wildcard next to specific types is not enough. For example, scripts in browsers send
+// "application/json, */*", but cannot read an HTML page.
 func accepts(h l7.Header, mediaType string) bool {
 	mediaType, _, _ = strings.Cut(mediaType, ";")
 	family, _, _ := strings.Cut(mediaType, "/")

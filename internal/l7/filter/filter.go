@@ -33,8 +33,8 @@ var All = declareAll(map[string]stock.Builder{
 	"rewrite":      rewrite,
 })
 
-// declareAll sets the flags that all stock filters share. They keep no string from a request (Borrows), and those that
-// guard a route declare it with Authorizes (Cacheable).
+// declareAll sets the flags that all stock filters share. Borrows is set because they keep no string from a request.
+// Cacheable is set because every stock filter that guards a route says so with Authorizes.
 func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
 	for name, build := range all {
 		all[name] = func(n config.Node) (l7.Filter, error) {

@@ -45,11 +45,12 @@ type forwardAuthSettings struct {
 //
 //	forward_auth: { pool: sso, path: /, copy: [x-auth-request-user] }
 //
-// The gateway gets a GET with the headers of the request, and the method and the URL that selected
-// the route in X-Forwarded-Method, -Proto, -Host and -Uri. If it does not respond, the request is
-// rejected. Dot segments are resolved for the backend as well, because the gateway would otherwise
-// allow one resource and the backend serve another. For the same reason, it must allow each path
-// that some backend reads in the target, such as /admin/ in /admin;x/.
+// The gateway gets a GET with the request's headers. X-Forwarded-Method, -Proto, -Host and -Uri carry the method and
+// the URL that selected the route. If the gateway does not respond, the request is rejected.
+//
+// The gateway must not allow one resource while the backend serves another. So dot segments are resolved for both of
+// them. And if backends may read the target in several ways, the gateway must allow each reading. For example, some
+// backends read /admin;x/ as /admin/.
 func forwardAuth(n config.Node) (l7.Filter, error) {
 	var c forwardAuthSettings
 	if err := n.Decode(&c); err != nil {
@@ -167,16 +168,16 @@ type authState struct {
 // maxReadings limits how many interpretations of one path the gateway is asked about. A path with more gets a 400.
 const maxReadings = 8
 
-// notForwarded lists fields of a request that do not apply to the one for the gateway. With
-// conditions or ranges, the gateway could answer 304 or 206.
+// notForwarded lists the request fields that are left out of the request to the gateway. For example, conditions or
+// ranges could make the gateway answer 304 or 206.
 var notForwarded = []string{
 	"content-length", "content-type", "content-encoding", "content-range", "expect", "range", "te", "trailer",
 	"if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range",
 	"sec-websocket-key", "sec-websocket-version", "sec-websocket-extensions", "sec-websocket-protocol",
 }
 
-// otherURLs lists fields from which gateways read the method or a part of the URL. A trusted proxy
-// may pass those of its client, and they did not select the route.
+// otherURLs lists further fields from which gateways read the method or a part of the URL. They cannot be relied on: a
+// trusted proxy may pass on its client's values, which played no part in selecting the route.
 var otherURLs = []string{
 	"forwarded", "x-forwarded-method", "x-forwarded-host", "x-forwarded-uri", "x-forwarded-url", "x-forwarded-path", "x-forwarded-prefix",
 	"x-original-method", "x-original-host", "x-original-uri", "x-original-url", "x-rewrite-url",
@@ -231,7 +232,7 @@ func (g *gateway) nextReading(s *l7.Session, q *authState) (*stock.Subrequest, e
 		return nil, err
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
-	r.Header = slices.Clone(q.header) // the end of the subrequest invalidates it
+	r.Header = slices.Clone(q.header) // a copy, because the subrequest's header is invalid once it has ended
 	replaceFields(&r.Header, otherURLs,
 		l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
 	for _, f := range own {
@@ -267,7 +268,7 @@ func (p *signInPage) redirect(s *l7.Session, rejection *l7.Response) (*l7.Respon
 	for cookie := range rejection.Header.Values("set-cookie") {
 		res.Header.Add("Set-Cookie", cookie)
 	}
-	s.KeepPrivate() // a filter may give all responses of the route a lifetime
+	s.KeepPrivate() // because another filter may make all of the route's responses cacheable
 	return res, nil
 }
 

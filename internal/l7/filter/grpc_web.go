@@ -15,10 +15,9 @@ import (
 // Translate gRPC-Web requests from browsers to gRPC.
 type grpcWebSettings struct{}
 
-// grpcWeb translates gRPC-Web (gRPC's PROTOCOL-WEB.md) to gRPC and back, so that browsers
-// can call gRPC services, whose trailers they cannot read. Clients may use HTTP/1 or
-// HTTP/2, and binary messages or base64. The protocol of the pool must be grpc. Other
-// requests are unchanged.
+// grpcWeb translates gRPC-Web (gRPC's PROTOCOL-WEB.md) to gRPC and back. Browsers need it to call gRPC services,
+// because they cannot read trailers. Clients may use HTTP/1 or HTTP/2, and binary messages or base64. The protocol of
+// the pool must be grpc. Other requests are unchanged.
 //
 //	filters: [ cors: { origins: [...], headers: ["*"], expose: [grpc-status, grpc-message] }, grpc_web ]
 func grpcWeb(n config.Node) (l7.Filter, error) {
@@ -138,8 +137,8 @@ func (c *webCall) responseType() string {
 	return webType
 }
 
-// responseBody appends the trailers to the messages, and encodes them in base64 for clients
-// that expect it. Each piece is a text of its own, so that streams are not delayed.
+// responseBody appends the trailers to the messages, and encodes the body in base64 for clients that expect it. Each
+// piece is encoded and padded separately, so that streams are not delayed.
 func (g *webTranslator) responseBody(s *l7.Session, p []byte, end bool) ([]byte, error) {
 	c := g.calls.Of(s)
 	if end && len(s.Trailer) > 0 {

@@ -33,10 +33,9 @@ type responseEdits struct {
 //	  request:  { remove: [x-debug], set: { x-real-ip: "{client}" }, add: { via: "1.1 edge" } }
 //	  response: { remove: ["x-b3-*"], replace: { location: { regex: "^http:", to: "https:" } } }
 //
-// It removes, replaces, sets and adds, in this order. Requests are edited last, just
-// before an attempt sends them, so routes and other filters see the client's fields.
-// The exceptions are a later forward_auth, the fields of proxyFields, and l7.Filter.Discards.
-// Setting host changes the Host field.
+// It removes, replaces, sets and adds, in this order. Requests are edited last, just before an attempt sends them, so
+// routes and other filters see the client's fields. There are three exceptions: a later forward_auth filter, the fields
+// that proxyFields returns, and l7.Filter.Discards. Setting host changes the Host field.
 func headers(n config.Node) (l7.Filter, error) {
 	var c headersSettings
 	if err := n.Decode(&c); err != nil {

@@ -83,5 +83,5 @@ func newReplacer(n config.Node, name string, c replacement) (r replacer, err err
 	return r, checkValue(n, name, c.To)
 }
 
-// otherReference finds references to groups as HAProxy and placeholders write them.
+// otherReference matches group references in the wrong syntax: HAProxy's \1 and the placeholder form {1}.
 var otherReference = regexp.MustCompile(`\\(\d)|\{(\d)\}`)

@@ -41,8 +41,8 @@ type jwtSettings struct {
 //
 //	jwt: { issuer: "https://id.example", audience: api, keys: "https://id.example/jwks.json", pool: id, claims: { x-user: sub } }
 //
-// Tokens are verified on the loop, and the result is cached until the token expires. Requests
-// leave the loop only if their key is being fetched, or is so large that it would block others.
+// Tokens are verified on the event loop, and the result is cached until the token expires. A request leaves the loop
+// only if its key is still being fetched, or if the key is so large that verifying would block other requests.
 func verifyJWT(n config.Node) (l7.Filter, error) {
 	v, err := newTokenVerifier(n)
 	if err != nil {
@@ -123,8 +123,8 @@ var (
 	errSlowKey        = errors.New("the key is too slow to verify on the event loop")
 )
 
-// verifyInline verifies the token of a request on the loop, and reports whether the result is
-// final. Otherwise request verifies it off the loop.
+// verifyInline tries to verify a request's token on the event loop, and reports whether the result is final. If it is
+// not, the Request phase verifies the token off the loop.
 func (v *tokenVerifier) verifyInline(s *l7.Session) bool {
 	t := v.tokens.Of(s)
 	*t = bearerToken{}

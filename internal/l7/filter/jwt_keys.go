@@ -88,7 +88,7 @@ func (k *issuerKeys) current(s *l7.Session) *keySet {
 	return set
 }
 
-// arrived is the result of fetch if newer keys are there already.
+// arrived is a closed channel. fetch returns it if newer keys are already available.
 var arrived = func() <-chan struct{} { c := make(chan struct{}); close(c); return c }()
 
 // fetch starts a fetch if one is allowed. It returns a channel that is closed when there may be newer keys than seen,
@@ -196,8 +196,8 @@ type keySet struct {
 	verified allowances[uint64]
 }
 
-// issuerKey is a public key with the algorithms for which it may be used. A token cannot
-// select another one, such as an HMAC with the public key as its secret.
+// issuerKey is a public key with the algorithms for which it may be used. A token cannot select any other algorithm,
+// such as an HMAC with the public key as its secret.
 type issuerKey struct {
 	id         string
 	key        crypto.PublicKey
@@ -245,8 +245,7 @@ func (s *keySet) keyOf(t *jwt.Token) (any, error) {
 	return found, nil
 }
 
-// parseKeySet reads a JSON Web Key Set (RFC 7517). It ignores keys that it cannot use, but one
-// must remain.
+// parseKeySet reads a JSON Web Key Set (RFC 7517). It ignores keys that it cannot use, and fails if no key is left.
 func parseKeySet(text []byte) (*keySet, error) {
 	if len(text) > maxKeySet {
 		return nil, fmt.Errorf("the key set has more than %d bytes", maxKeySet)
@@ -276,9 +275,8 @@ func parseKeySet(text []byte) (*keySet, error) {
 	return set, nil
 }
 
-// webKey is a public key in JSON (RFC 7518, section 6, and RFC 8037). The type of go-jose
-// would need most of this code around it: it has no key_ops, rejects padded numbers, and leaves
-// the sizes of RSA and Ed25519 keys to its caller.
+// webKey is a public key in JSON (RFC 7518, section 6, and RFC 8037). Using go-jose's key type instead would save
+// little code: it has no key_ops, rejects padded numbers, and does not check the sizes of RSA and Ed25519 keys.
 type webKey struct {
 	Type       string   `json:"kty"`
 	ID         string   `json:"kid"`

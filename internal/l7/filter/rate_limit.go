@@ -50,8 +50,9 @@ type rateLimitSettings struct {
 //
 //	rate_limit: { per_second: 50, burst: 100, in_flight: 20, by: client }
 //
-// All workers of a node share the counts, also during an upgrade, and with over: cluster those of
-// all nodes. They start again when these settings or the match of the route change; with a name, only when its terms do.
+// All workers of a node share the counts, even during an upgrade. With over: cluster, all nodes share them. The counts
+// are reset when these settings or the route's match change. A limit with a name is reset only when the result of
+// rateLimitSettings.terms changes.
 func rateLimit(n config.Node) (l7.Filter, error) {
 	var c rateLimitSettings
 	if err := n.Decode(&c); err != nil {
@@ -144,7 +145,7 @@ func (l *limiter) request(s *l7.Session) (*l7.Response, error) {
 	return nil, r.Enforce(s, "rate_limit", delay, err)
 }
 
-// count checks the concurrent requests before the rate, so that requests above them do not count in the rate.
+// count checks in_flight before the rate, so that a request rejected by in_flight does not use up the rate.
 func (l *limiter) count(s *l7.Session, r *stock.Rate) (delay time.Duration, _ error) {
 	if r.Err != nil {
 		return 0, r.Err

@@ -9,8 +9,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// fieldKey maps requests to keys by a field. Spellings that a backend reads as one value must have
-// one key, because a client would otherwise get a new limit with each spelling.
+// fieldKey maps requests to keys by a header field. All spellings that a backend reads as the same value must map to
+// the same key. If they did not, a client could get a fresh limit with each spelling.
 type fieldKey struct {
 	counts      *stock.Counts
 	name        string
@@ -67,10 +67,10 @@ func (f *fieldKey) ofValue(value string) uint64 {
 	}
 }
 
-// keyFactor combines keys. It is odd, and makes their order count.
+// keyFactor is the multiplier for combining keys. It is odd, and makes the result depend on their order.
 const keyFactor = 0x9e3779b97f4a7c15
 
-// extend returns the key of a text that continues with s.
+// extend takes the key of a text, and returns the key of that text followed by s.
 func (f *fieldKey) extend(key uint64, s string) uint64 {
 	return key*keyFactor + f.counts.Key(s)
 }
@@ -78,7 +78,7 @@ func (f *fieldKey) extend(key uint64, s string) uint64 {
 // ofToken hashes a token. For a JWT it hashes the decoded signature (RFC 7515, section 7.1), because a client could
 // vary the base64 spelling without invalidating the token.
 func (f *fieldKey) ofToken(token string) uint64 {
-	if !strings.HasPrefix(token, "eyJ") || strings.Count(token, ".") != 2 { // {" in base64
+	if !strings.HasPrefix(token, "eyJ") || strings.Count(token, ".") != 2 { // eyJ is the base64 form of {"
 		return f.counts.Key(token)
 	}
 	dot := strings.LastIndexByte(token, '.')
@@ -88,7 +88,7 @@ func (f *fieldKey) ofToken(token string) uint64 {
 // ofBase64 extends a key by the bytes that s encodes. Decoders ignore the unused bits of the last
 // character, and many ignore padding and other characters too (RFC 4648, sections 3.3 and 3.5).
 func (f *fieldKey) ofBase64(key uint64, s string) uint64 {
-	var chunk [32]byte // a longer string would be allocated
+	var chunk [32]byte // Go converts up to 32 bytes to a string without allocating
 	var pending uint
 	n, bits := 0, 0
 	for i := 0; i < len(s) && s[i] != '='; i++ {

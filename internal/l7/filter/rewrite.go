@@ -37,11 +37,10 @@ type rewriteSettings struct {
 //	rewrite: { to: "/index.php?page={path}&{query}" }
 //	rewrite: { host: origin.example, query: { remove: [debug] } }
 //
-// A prefix matches complete segments: /api matches /api and /api/x, not /apix. A regex
-// (RE2) is replaced wherever it matches in the path, and $1 or ${1} in the replacement is
-// the text of its first group. Both match the same paths as the path of a route, in every
-// spelling: /%61pi/x and //api/x are below /api. Paths without a match are
-// unchanged. Routes and other filters see the path that the client sent.
+// A prefix matches complete segments: /api matches /api and /api/x, not /apix. A regex (RE2) is replaced wherever it
+// matches in the path, and $1 or ${1} in the replacement is the text of its first group. Like a route's path, a prefix
+// or regex matches every spelling of a path. For example, /%61pi/x and //api/x are below /api. Paths without a match
+// are unchanged. Routes and other filters see the path that the client sent.
 //
 // URLs in request and response headers are rewritten to match, see rewrite_urls.go.
 func rewrite(n config.Node) (l7.Filter, error) {
@@ -221,8 +220,8 @@ func replacePrefix(path, prefix, to string) string {
 	return strings.TrimSuffix(to, "/") + rest
 }
 
-// replaceRegex replaces the matches in the normal form of a path, or else in the
-// canonical one, which also has the escapes of reserved characters decoded.
+// replaceRegex replaces the matches in the normal form of a path. If there are none, it tries the canonical form, in
+// which the escapes of reserved characters are decoded too.
 func replaceRegex(path string, re *regexp.Regexp, to string) string {
 	for _, spelling := range [2]string{l7.Normal(path), l7.CanonicalPath(path)} {
 		if re.MatchString(spelling) { // matching allocates nothing, unlike replacing
@@ -232,9 +231,9 @@ func replaceRegex(path string, re *regexp.Regexp, to string) string {
 	return path
 }
 
-// rooted returns a path with exactly one slash at its beginning. Some backends parse
-// "//name" and `/\name` as a host (WHATWG URL), and serve the path after it. Browsers do so
-// with a Location, after they have removed its tabs.
+// rooted returns path with exactly one leading slash. Some backends parse "//name" and `/
+// ame` as a host (WHATWG URL), and serve the path after it. Browsers parse a Location in the same way, after removing
+// any tabs from it.
 func rooted(path string) string {
 	if strings.HasPrefix(path, "/") && (len(path) == 1 || path[1] != '/' && path[1] != '\\' && path[1] != '\t') {
 		return path
@@ -251,8 +250,8 @@ func inTarget(s string) bool {
 
 var reference = regexp.MustCompile(`\$(?:(\$)|\{(\w+)\}|(\w+))`)
 
-// checkGroups rejects a reference in to that the regex has no group for. It would
-// silently be replaced by nothing.
+// checkGroups returns an error if the "to" setting refers to a group that the regex lacks. Such a reference would
+// silently expand to nothing.
 func checkGroups(n config.Node, re *regexp.Regexp, to string) error {
 	for _, m := range reference.FindAllStringSubmatch(to, -1) {
 		name := m[2] + m[3]

@@ -33,7 +33,7 @@ type queryRewriter struct {
 	set     []*placeholder.Template // Use.Field is the name, with escapes
 }
 
-// queryPiece is a text, and the group of the filter's regex after it.
+// queryPiece is a literal text, optionally followed by a reference to a group of the filter's regex.
 type queryPiece struct {
 	text  *placeholder.Template
 	group int // -1 if no group follows
@@ -85,7 +85,7 @@ func (q *queryRewriter) match(path string) (spelling string, groups []int, ok bo
 	return "", nil, false
 }
 
-// asValue escapes the characters that are plain in a path, and have a meaning in a query.
+// asValue escapes the characters that are ordinary in a path but have a special meaning in a query.
 var asValue = strings.NewReplacer("&", "%26", ";", "%3B", "=", "%3D", "+", "%2B", "#", "%23")
 
 // expand returns the expanded query of the "to" setting, without its "?".

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Clients and backends name the same resource by different URLs. So rewrite translates the URLs in
-// fields: those of a request like its target, and those of a response in reverse.
+// Clients and backends name the same resource by different URLs, so rewrite also translates the URLs in header fields.
+// URLs in a request are translated like the request's target. URLs in a response are translated in reverse.
 
 // response translates the URLs of a backend's response to those of the client.
 func (w *rewriter) response(s *l7.Session, r *l7.Response) error {
@@ -164,9 +164,9 @@ func isBackendHost(host, sent string) bool {
 	return len(host) >= len(sent) && strings.EqualFold(host[:len(sent)], sent) && (len(host) == len(sent) || host[len(sent)] == ':')
 }
 
-// namesBackend reports whether a URL points straight at a backend, as nginx's redirects do. It must have the backend's
-// port, and either its address or the name from the Host field that it got. A different port may be another service on
-// the same host.
+// namesBackend reports whether a URL points straight at a backend, as nginx's redirects do. The URL's host must be the
+// backend's address, or the name in the Host field that the backend got. The port must be the backend's too, because a
+// different port may be another service on the same host.
 func (u *rewritten) namesBackend(url urlParts) bool {
 	name, port := cutPort(url.host)
 	if port == "" {

@@ -17,7 +17,7 @@ var slowSlots = fairshare.NewGate(max(1, cpuquota.CPUs()/2), maxWaiting)
 // gets a 503.
 const maxWaiting = 128
 
-// acquireSlowSlot waits for one of slowSlots. Without an error, the caller releases it.
+// acquireSlowSlot waits for one of slowSlots. If it succeeds, the caller must release the slot.
 func acquireSlowSlot(s *l7.Session) error {
 	if err := slowSlots.Acquire(s.Context(), stock.Of(s).ShareOwner()); err != nil {
 		return &l7.Error{Status: 503, Reason: lb.Overload, Err: err}

@@ -40,9 +40,9 @@ func (b *Body) Reset(f Framing, length int64, l *Limits) {
 	b.done = f == None || f == Length && length <= 0
 }
 
-// ResetResponse begins a response body. Its chunked framing is parsed leniently, to accept what some backends write and
-// what clients and other proxies tolerate: blanks after a size, leading zeros, LF instead of CRLF, and trailer lines
-// that are not fields. The CRLF after the last chunk may be missing if the connection ends there.
+// ResetResponse begins a response body. Its chunked framing is parsed leniently, because some backends make mistakes
+// that clients and other proxies tolerate. The parser accepts blanks after a size, leading zeros, LF instead of CRLF,
+// and trailer lines that are not fields. The CRLF after the last chunk may be missing if the connection ends there.
 func (b *Body) ResetResponse(f Framing, length int64, l *Limits) {
 	b.Reset(f, length, l)
 	b.response = true
@@ -146,8 +146,8 @@ func (b *Body) dataEnd(p []byte, n int) (int, *Error) {
 	return n + 1, nil
 }
 
-// size parses 1 to 15 hex digits, which cannot overflow. Leading zeros in a response do not
-// count.
+// size parses a chunk size of 1 to 15 hex digits, too few to overflow. In a response, leading zeros do not count
+// towards the 15.
 func (b *Body) size(p []byte, n int) (int, *Error) {
 	for n < len(p) && class[p[n]]&isHex != 0 {
 		b.digits++
@@ -247,8 +247,8 @@ func (b *Body) lineEnd(p []byte, n int) (int, *Error) {
 }
 
 const (
-	// firstTrailerCopy is how many bytes are copied at first to look for trailers. Copying
-	// everything would also copy the next requests.
+	// firstTrailerCopy is how many bytes are copied at first to look for trailers. It is small because the input may
+	// also hold the next requests, which need no copying.
 	firstTrailerCopy = 256
 	// maxKeptTrailers is the largest buffer that Clear keeps, in bytes.
 	maxKeptTrailers = 4 << 10

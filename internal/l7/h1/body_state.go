@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// BodyState is the parser's position in a body, on its way to another process. Its JSON form is a contract between
-// releases. The zero value is a message without a body.
+// BodyState records the parser's position in a body, so that another process can continue. Its JSON form is a contract
+// between releases. The zero value is a message without a body.
 type BodyState struct {
 	Framing   string `json:"framing,omitempty"` // "length", "chunked" or "close"
 	Response  bool   `json:"response,omitempty"`

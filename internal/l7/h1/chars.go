@@ -60,10 +60,9 @@ func contains(set string, b byte) bool {
 	return false
 }
 
-// textEnd returns the index of the first byte from i on that is not text (a control
-// character other than HTAB), or len(b). It tests eight bytes at a time: a byte below 0x20
-// borrows, 0x7f carries. Neighbouring bytes may cause false positives, which the table
-// resolves.
+// textEnd returns the index of the first byte from i on that is not text (a control character other than HTAB), or
+// len(b). It tests eight bytes at a time with word arithmetic: a byte below 0x20 causes a borrow, and 0x7f causes a
+// carry. These can spill into neighbouring bytes and give false positives, so each hit is confirmed in the class table.
 func textEnd(b []byte, i int) int {
 	const each = 0x0101010101010101
 	for i+8 <= len(b) {

@@ -91,7 +91,7 @@ func appendFields(dst []byte, fields []Field, parsed []byte) []byte {
 	return dst
 }
 
-// within reports whether v points into b, which means that the parser has already checked it.
+// within reports whether v points into b. If b is a parsed head, the parser has already checked v.
 func within(v string, b []byte) bool {
 	at := uintptr(unsafe.Pointer(unsafe.StringData(v))) - uintptr(unsafe.Pointer(unsafe.SliceData(b)))
 	return at < uintptr(len(b)) && len(v) <= len(b)-int(at)
@@ -142,8 +142,8 @@ func validName(name string) bool {
 	return true
 }
 
-// mayEndName reports whether one of the eight bytes of x may end a name. A byte below 0x21
-// or a colon borrows, 0x7f carries. Neighbouring bytes may cause false positives.
+// mayEndName reports whether any of the eight bytes in x may end a name. As in textEnd, it uses word arithmetic: a
+// colon or a byte below 0x21 causes a borrow, and 0x7f causes a carry. Neighbouring bytes may cause false positives.
 func mayEndName(x uint64) bool {
 	const each = 0x0101010101010101
 	colon := x ^ ':'*each

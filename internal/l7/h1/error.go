@@ -31,7 +31,7 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Detail }
 
-// ErrTruncated reports that the connection ended before the body.
+// ErrTruncated reports that the connection ended before the body was complete.
 var ErrTruncated = &Error{Truncated, "connection ended inside a body"}
 
 // Section numbers refer to RFC 9112 unless another RFC is named.

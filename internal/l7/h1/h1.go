@@ -85,14 +85,14 @@ type Response struct {
 	Framing Framing
 	// Length is the Content-Length, or -1. With Framing None no body follows (HEAD, 304).
 	Length int64
-	// Close reports that the connection cannot be reused: because of the backend, its
-	// version, or an ambiguous framing (RFC 9112 section 6.3).
+	// Close reports that the connection cannot be reused. Either the backend has asked to close it, the HTTP version
+	// implies that, or the framing is ambiguous (RFC 9112 section 6.3).
 	Close   bool
 	Upgrade string // value of Upgrade if Connection nominates it, or in a 426
 
-	// IdleTimeout, in seconds, and MaxRequests, counted from now on, are the limits that the backend announces in
-	// Keep-Alive (RFC 2068 section 19.7.1.1). They are 0 if none was announced. If the backend announces 0, Close is
-	// set instead.
+	// IdleTimeout and MaxRequests are the limits that the backend announces in Keep-Alive (RFC 2068 section 19.7.1.1).
+	// IdleTimeout is in seconds, and MaxRequests counts from now on. Each is 0 if it was not announced. If the backend
+	// announces 0, Close is set instead.
 	IdleTimeout, MaxRequests int
 
 	state headState

@@ -68,8 +68,8 @@ func (s *section) waitFrom(i int) event {
 	return needMore
 }
 
-// checkLine returns the error for an invalid line. That is the error for its first control character if it has one, and
-// otherwise reason. If the line is incomplete, it returns needMore.
+// checkLine returns the error for an invalid line. If the line contains a control character, the error is about the
+// first such character. Otherwise the error is reason. If the line is incomplete, checkLine returns needMore.
 func (s *section) checkLine(buf []byte, reason *Error) (event, *Error) {
 	i := textEnd(buf, s.line)
 	switch {
@@ -127,8 +127,8 @@ func (s *section) next(buf []byte, f *Field) (ev event, underscore bool, err *Er
 	return fieldLine, seen&isUnderscore != 0, nil
 }
 
-// notField handles a line whose token from s.line to i is not a field name. It may be the empty line at the end of the
-// section.
+// notField handles a line that does not begin with a field name. The line's leading token runs from s.line to i. The
+// line may be the empty line that ends the section.
 func (s *section) notField(buf []byte, i int) (event, *Error) {
 	reason := errNoColon
 	if i > s.line {

@@ -167,8 +167,8 @@ func (r *Request) requestLine(buf []byte, l *Limits) (event, *Error) {
 	return fieldLine, nil
 }
 
-// scanTarget returns the end of the target that begins at i, the offset of its first "?" in
-// the target, or -1, and whether the path contains escapes.
+// scanTarget scans the target that begins at i. end is where the target ends. query is the offset of the first "?"
+// within the target, or -1. escapes reports whether the path contains escapes.
 func scanTarget(buf []byte, i int) (end, query int, escapes bool) {
 	start := i
 	for i < len(buf) {
@@ -214,8 +214,8 @@ func (r *Request) rejectLine(buf []byte, l *Limits, reason *Error) (event, *Erro
 	return s.checkLine(buf, reason)
 }
 
-// tooLong reports whether the method or the target already exceeds its limit. So the parser
-// need not wait for the end of the line.
+// tooLong reports whether the method or the target already exceeds its limit. If so, the parser need not wait for the
+// end of the line.
 func (r *Request) tooLong(buf []byte, l *Limits) bool {
 	line := buf[r.state.line:]
 	if longMethod(line) {
@@ -253,7 +253,7 @@ func (r *Request) otherVersion(buf []byte, l *Limits, rest []byte) (event, *Erro
 }
 
 // versionError returns the error for a line without a valid version. If the target is invalid too, the client is using
-// another protocol, such as HTTP/2 with a wrong preface, and would misread an HTTP/1 response.
+// another protocol, such as HTTP/2 with a wrong preface. It then gets no HTTP/1 response, which it would misread.
 func (r *Request) versionError() *Error {
 	t := r.Target
 	switch {
@@ -413,9 +413,9 @@ func (r *Request) finish() *Error {
 	return nil
 }
 
-// finishHost requires that an authority in the target equals Host. Section 3.2.2 lets the
-// target take precedence, but no client sends two different names, and attackers use them
-// to bypass filters of other proxies.
+// finishHost requires that an authority in the target equals Host. Section 3.2.2 lets the target take precedence
+// instead. But real clients never send two different names, whereas attackers do so to bypass the filters of other
+// proxies.
 func (r *Request) finishHost() *Error {
 	s := &r.state
 	if !s.hasHost && r.Minor == 1 {

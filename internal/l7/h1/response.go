@@ -1,7 +1,7 @@
 package h1
 
-// ResponseFields is how many field lines a response may have even if Limits.Fields is lower. That limit is meant for
-// clients, and for backends the size of the head is limit enough.
+// ResponseFields is how many field lines a response may have even if Limits.Fields is lower. Limits.Fields is meant for
+// clients. For backends, the limit on the head's size is enough.
 const ResponseFields = 1000
 
 // Parse parses the head of a response to a request with this method, like Request.Parse.
@@ -155,7 +155,7 @@ func (r *Response) keepAlive(list string) {
 	}
 }
 
-// parseAnnounced parses the number at the beginning of v. A million is the maximum.
+// parseAnnounced parses the number at the beginning of v, and caps it at a million.
 func (r *Response) parseAnnounced(to *int, v string) {
 	n, digits := 0, 0
 	for digits < len(v) && isDigit(v[digits]) {

@@ -85,9 +85,9 @@ func lineEnd(buf []byte, i int) (next int, err *Error) {
 	return i + 1, nil
 }
 
-// splitField parses a line into f and reports whether it is a field. It removes blanks
-// before the colon (section 5.1). If irregular, the value may contain control characters
-// and line ends, which become spaces (RFC 9110 section 5.5).
+// splitField parses a line into f and reports whether it is a field. It removes blanks before the colon (section 5.1).
+// If irregular is set, the value may contain control characters and line ends, which become spaces (RFC 9110 section
+// 5.5).
 func splitField(line []byte, f *Field, irregular bool) bool {
 	i := 0
 	for i < len(line) && class[line[i]]&inToken != 0 {
@@ -141,7 +141,7 @@ func (r *Response) statusLine(buf []byte) (event, *Error) {
 	return fieldLine, nil
 }
 
-// beginsAsHTTP reports whether b begins a status line, as far as it was received.
+// beginsAsHTTP reports whether the bytes received so far could be the start of a status line.
 func beginsAsHTTP(b []byte) bool {
 	const name = "http/"
 	for i := range min(len(b), len(name)) {

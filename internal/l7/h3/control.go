@@ -13,7 +13,7 @@ const maxControlFrame = 1 << 10
 
 // Control parses a client's control stream, after the stream type. The zero value is ready to use.
 type Control struct {
-	// OnPriority, if not nil, receives each valid PRIORITY_UPDATE. The stream may not be open.
+	// OnPriority, if not nil, receives each valid PRIORITY_UPDATE. The frame may name a stream that is not open.
 	OnPriority func(streamID uint64, signal h2.Priority)
 
 	frames   frames

@@ -35,8 +35,8 @@ type frames struct {
 	empty     int    // frames without content so far: unknown ones, and DATA of length 0
 }
 
-// next returns the first frame in p, or a piece of it if it is DATA, and the bytes after it. some is false if p has no
-// more frames. accept decides for each type whether it is an error, and up to how many bytes of it are collected. The
+// next returns the first frame in p and the bytes after it. A DATA frame may be returned in pieces. some is false if p
+// has no more frames. For each frame type, the function accept returns an error or the most bytes to collect. The
 // payload is valid until the next call.
 func (f *frames) next(
 	p []byte, accept func(frameType) (maxPayload uint64, err *Error),
@@ -102,8 +102,8 @@ func (f *frames) take(p []byte) (payload, rest []byte) {
 	return p[:n], p[n:]
 }
 
-// skipSize is how many skipped bytes count as one frame without content. It equals the largest HTTP/2 frame, and is
-// needed because HTTP/3 frames have no size limit.
+// skipSize is how many skipped bytes count as one frame without content. HTTP/3 frames have no size limit, so a huge
+// unknown frame must count as more than one. The value equals the largest HTTP/2 frame.
 const skipSize = 16 << 10
 
 // skip discards the part of p that belongs to the current frame, and returns the rest.

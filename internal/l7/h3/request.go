@@ -64,7 +64,7 @@ func withoutBase(section []byte) []byte {
 // Clear forgets the last section. Call it before the decoder serves another stream.
 func (d *Decoder) Clear() { d.section.Clear() }
 
-// Cost returns how many resets the last section counts as, if it was too large.
+// Cost returns the penalty for the last section if it was too large, expressed as a number of stream resets.
 func (d *Decoder) Cost() int { return d.section.Cost() }
 
 // Kind is the kind of an Event.

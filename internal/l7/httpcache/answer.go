@@ -115,9 +115,9 @@ func matches(list, etag string) bool {
 // opaqueTag returns an entity tag without its W/ prefix.
 func opaqueTag(etag string) string { return strings.TrimPrefix(etag, "W/") }
 
-// rangeApplies evaluates If-Range by the strong comparison (RFC 9110 section 13.1.5).
-// A date is a strong validator only if the response was sent a second later at least
-// (RFC 9110 section 8.8.2.2), and not for a compressed body, whose bytes may differ each time.
+// rangeApplies evaluates If-Range by the strong comparison (RFC 9110 section 13.1.5). A date is a strong validator only
+// if the response was sent at least a second after that date (RFC 9110 section 8.8.2.2). It never is for a compressed
+// body, whose bytes may differ each time.
 func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfRange == 0 {
 		return true
@@ -227,8 +227,8 @@ func AppendPartsEnd(dst []byte, boundary string) []byte {
 	return append(append(append(dst, "\r\n--"...), boundary...), "--\r\n"...)
 }
 
-// AppendUnsatisfied appends the stored fields that belong in a 416. It leaves out those that describe the body, and
-// those that would let a cache in front serve the 416 to requests without a range.
+// AppendUnsatisfied appends the stored fields that belong in a 416. It leaves out the fields that describe the body. It
+// also leaves out the caching fields, with which a cache in front might serve the 416 to requests without a range.
 func AppendUnsatisfied(dst, stored []h1.Field) []h1.Field {
 	from := len(dst)
 	dst = AppendNotModified(dst, stored)

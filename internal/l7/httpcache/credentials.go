@@ -42,8 +42,8 @@ var credentialWords = [256][]string{
 	's': {"session", "secret"}, 't': {"token"}, 'u': {"user"},
 }
 
-// namesCredential reports whether a field name contains one of credentialWords. Browsers send
-// User-Agent and Sec-Fetch-User for all users.
+// namesCredential reports whether a field name contains one of credentialWords. User-Agent and Sec-Fetch-User do not
+// count, because browsers send them for all users.
 func namesCredential(name string) bool {
 	if equalFold(name, "user-agent") || hasPrefixFold(name, "sec-") {
 		return false
@@ -75,9 +75,8 @@ func isSigningScheme(value string) bool {
 	return hasMember("digest,hawk,dpop,oauth,signature", scheme)
 }
 
-// IsSignedTarget reports whether the query of a target has a parameter whose name ends in
-// "Signature", as presigned URLs of object stores do. The cache takes no part in such a request
-// (Signed).
+// IsSignedTarget reports whether the query of a target has a parameter whose name ends in "Signature", as presigned
+// URLs of object stores do. Such a request bypasses the cache with the reason Signed.
 func IsSignedTarget(target string) bool {
 	_, query, _ := strings.Cut(target, "?")
 	var memory [64]byte

@@ -39,8 +39,8 @@ func (d *directive) seconds() (int32, bool) {
 	return parseSeconds(d.value)
 }
 
-// control is what a response's Cache-Control or CDN-Cache-Control states. Absent
-// times are -1, malformed ones 0 (RFC 9111 section 4.2.1: stale).
+// control is what a response's Cache-Control or CDN-Cache-Control states. An absent time is -1. A malformed time is 0,
+// which makes the response stale (RFC 9111 section 4.2.1).
 type control struct {
 	noStore, noCache, private, public, mustUnderstand, immutable bool
 	mustRevalidate, proxyRevalidate                              bool
@@ -124,7 +124,7 @@ func (c *control) qualify(whole *bool, d *directive, on bool) {
 	*whole = on
 }
 
-// isFieldList reports whether s has one field name at least and nothing else.
+// isFieldList reports whether s is a list of one or more field names.
 func isFieldList(s string) bool {
 	found := false
 	for name := range members(s) {

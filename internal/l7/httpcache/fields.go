@@ -98,10 +98,9 @@ func (h *head) forbids(fields []h1.Field, name string) bool {
 	return false
 }
 
-// Updates reports whether a 304 confirms the stored response (RFC 9111 section 4.3.4).
-// If it reports false, the 304 is about another version: fetch again without
-// conditions. Tags that differ only in weakness are equal here, since proxies that
-// compress weaken them.
+// Updates reports whether a 304 confirms the stored response (RFC 9111 section 4.3.4). If not, the 304 is about another
+// version, and the caller must fetch again without conditions. W/"1" and "1" count as equal here, because proxies that
+// compress turn strong tags into weak ones.
 func Updates(stored, notModified []h1.Field) bool {
 	now, ok := lookup(notModified, "etag")
 	if !ok {
@@ -111,10 +110,10 @@ func Updates(stored, notModified []h1.Field) bool {
 	return !ok || opaqueTag(before) == opaqueTag(now)
 }
 
-// AppendUpdated appends the stored fields with those of a 304 in place of the stored
-// lines of the same name (RFC 9111 section 3.2). Fields that describe the stored body
-// stay: Content-Length, Content-Encoding and Content-Range, and a weak ETag, whose
-// strong form belongs to other bytes. The result is input for Policy.Store and AppendStored.
+// AppendUpdated appends the stored fields, replacing each by the 304's field of the same name (RFC 9111 section 3.2).
+// It never replaces Content-Length, Content-Encoding or Content-Range, which describe the stored body. It also keeps a
+// weak ETag, because the strong form of that tag stands for different bytes. Pass the result to Policy.Store and
+// AppendStored.
 func AppendUpdated(dst, stored, notModified []h1.Field) []h1.Field {
 	etag, _ := lookup(stored, "etag")
 	weak := strings.HasPrefix(etag, "W/")

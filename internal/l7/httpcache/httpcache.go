@@ -29,12 +29,12 @@ import "time"
 
 // Policy holds the settings of one cache filter.
 type Policy struct {
-	// TTL is the freshness lifetime for responses that state none, provided that they are public or their status is
-	// cacheable by default (RFC 9110 section 15.1). If it is zero, such responses are stored only if they are public.
-	// TTL and Heuristic do not apply to event streams or personal requests.
+	// TTL is the freshness lifetime for responses that state none. It applies if the response is public or its status
+	// is cacheable by default (RFC 9110 section 15.1). If TTL is zero, a response without a lifetime is stored only if
+	// it is public. TTL and Heuristic do not apply to event streams or personal requests.
 	TTL time.Duration
-	// Heuristic gives responses that state no lifetime a tenth of the time since Last-Modified, up to a day (RFC 9111
-	// section 4.2.2). It takes precedence over TTL.
+	// Heuristic derives a lifetime for responses that state none: a tenth of the time since Last-Modified, up to a day
+	// (RFC 9111 section 4.2.2). It takes precedence over TTL.
 	Heuristic bool
 	// StaleRevalidate and StaleError are the windows after the lifetime in which a
 	// stale response may be served while it is refreshed, or when the refresh fails.

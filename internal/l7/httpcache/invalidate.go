@@ -43,8 +43,9 @@ func AppendInvalidated(dst []string, scheme, host, target string, fields []h1.Fi
 	return dst
 }
 
-// Destination returns the spellings of the target in the Destination field of a request, which MOVE and COPY overwrite (RFC 4918
-// section 10.3). It counts as a target on the request's own host, because some backends ignore the one in the field.
+// Destination returns the spellings of the target in a request's Destination field. MOVE and COPY overwrite that target
+// (RFC 4918 section 10.3). It is taken to be on the request's own host, because some backends ignore the host in the
+// field.
 func Destination(target string, fields []h1.Field) []string {
 	text, ok := lookup(fields, "destination")
 	if !ok {

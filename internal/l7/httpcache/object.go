@@ -50,7 +50,7 @@ func (o *Object) Append(dst []byte) []byte {
 	return binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint16(dst, o.Status), flags)
 }
 
-// ReadObject decodes what Append wrote. It reports false if b is shorter.
+// ReadObject decodes what Append wrote. It reports false if b is shorter than ObjectSize.
 func ReadObject(b []byte) (o Object, ok bool) {
 	if len(b) < ObjectSize {
 		return o, false
@@ -120,8 +120,9 @@ func (o Object) FreshAtOrigin(q *Request) bool {
 	return o.Use(q, time.UnixMilli(o.Born)) == Fresh
 }
 
-// age returns the response's age in milliseconds. now may be the start of an event loop turn, which can precede the
-// moment when another thread received the response. That must not make a response that arrived stale look fresh.
+// age returns the response's age in milliseconds. now may be the start of an event loop turn, and so may be earlier
+// than the moment when another thread received the response. Even then, a response that arrived stale must not look
+// fresh.
 func (o *Object) age(now time.Time) int64 {
 	least := int64(0)
 	if o.BornStale {

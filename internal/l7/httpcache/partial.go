@@ -52,9 +52,9 @@ func AppendStoredPart(dst, fields []h1.Field, received time.Time) []h1.Field {
 	return append(kept, h1.Field{Name: "Accept-Ranges", Value: "bytes"})
 }
 
-// AppendFetchPart appends the fields of the backend's request for a part of a stored
-// response. If the backend has another version by now, it sends that one as a whole
-// (If-Range, RFC 9110 section 13.1.5). Stored is nil for the first part of a body.
+// AppendFetchPart appends the fields of the backend request for a part of a stored response. They include If-Range, so
+// a backend that has a newer version sends the whole new body (RFC 9110 section 13.1.5). stored is nil when the first
+// part is fetched.
 func (o *Object) AppendFetchPart(dst []h1.Field, q *Request, stored []h1.Field, part ByteRange) []h1.Field {
 	dst = AppendFetch(dst, q, nil)
 	text := append(strconv.AppendInt([]byte("bytes="), part.Offset, 10), '-')
@@ -125,10 +125,11 @@ func (q *Request) FirstByte() int64 {
 	return offset
 }
 
-// validator returns the strong validator of a stored response, or "". That is its entity tag or, if it has none, a
-// Last-Modified at least a second before Date (RFC 9110 section 8.8.2.2). A weak tag means that the bytes may differ,
-// whatever the date says. The date describes a file, so it proves nothing about a body that was compressed or filtered.
-// Servers do not offer ranges for such bodies.
+// validator returns the strong validator of a stored response, or "". That is the entity tag or, if there is none, a
+// Last-Modified at least a second before Date (RFC 9110 section 8.8.2.2).
+//
+// A weak tag means that the bytes may differ, whatever Last-Modified says. And Last-Modified describes a file, so it
+// proves nothing about a body that was compressed or filtered. Servers do not offer ranges for such bodies.
 func (o *Object) validator(stored []h1.Field) string {
 	if etag, ok := lookup(stored, "etag"); ok {
 		if strings.HasPrefix(etag, `"`) {

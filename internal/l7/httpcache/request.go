@@ -11,12 +11,11 @@ type Request struct {
 	Method string
 	Fields []h1.Field // end-to-end fields as the client sent them; not copied
 
-	// Identified states that a client certificate or a filter identified the user.
-	// The response then counts as one to a request with Authorization.
+	// Identified is set if a client certificate or a filter has identified the user. The request is then treated as if
+	// it had an Authorization field.
 	Identified bool
-	// Reload obeys the client's no-cache, no-store and max-age. Otherwise they are
-	// ignored (RFC 9111 section 5.2.1 makes them advisory), since each would cost the
-	// backend a request.
+	// Reload makes the cache obey the client's no-cache, no-store and max-age. Without Reload they are ignored, since
+	// each would cost the backend a request. RFC 9111 section 5.2.1 makes them advisory.
 	Reload bool
 
 	has    requestField
@@ -130,8 +129,8 @@ func (q *Request) Bypass() Reason {
 	return None
 }
 
-// OnlyIfCached reports whether the client wants a stored response or none. Without a
-// usable one it gets a 504 (RFC 9111 section 5.2.1.7).
+// OnlyIfCached reports whether the client accepts only a stored response. If none is usable, the client gets a 504 (RFC
+// 9111 section 5.2.1.7).
 func (q *Request) OnlyIfCached() bool { return q.has&hasOnlyIfCached != 0 }
 
 // HasRange reports whether the request has a Range field that applies to it (RFC

@@ -104,8 +104,8 @@ func (p *Policy) decide(q *Request, r *Response) (o Object, reasons reasonSet) {
 	return o, reasons
 }
 
-// describesRequest reports whether a status is about the fields, the body or the sender of a
-// request. These are not in the key, so one client could cause the error for all.
+// describesRequest reports whether a status is about the fields, the body or the sender of a request. None of these is
+// in the key, so storing such a response would let one client cause the error for everyone.
 func describesRequest(status int) bool {
 	switch status {
 	case 400, 401, 407, 408, 411, 412, 413, 417, 421, 429, 431:
@@ -202,9 +202,9 @@ func hasDictionary(codings string) bool {
 	return hasMember(codings, "dcb") || hasMember(codings, "dcz")
 }
 
-// born returns the time at which the response had the age 0, in milliseconds since
-// 1970 (RFC 9111 section 4.2.3). Date counts as the end of its second: otherwise most
-// responses with max-age=1 would arrive stale.
+// born returns the time at which the response had age 0, in Unix milliseconds (RFC 9111 section 4.2.3). Date has whole
+// seconds, and born assumes the end of that second. Assuming its start would make most responses with max-age=1 arrive
+// stale.
 func born(h *head, date int64, r *Response) int64 {
 	age, _, _ := strings.Cut(h.age, ",")
 	seconds, _ := parseSeconds(trimSpace(age))
@@ -243,10 +243,11 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 	return o.Lifetime > 0 || h.public
 }
 
-// setStale sets the windows in which the stale response may be used. must-revalidate, proxy-revalidate and no-cache
-// forbid stale use (RFC 9111 section 4.2.4). So does s-maxage, unless the same response states a window, which its
-// author then evidently wants. A response that is never fresh gets the policy's windows only if it is public, because
-// applications mark a user's own pages with max-age=0 or an Expires in the past.
+// setStale sets the windows in which the stale response may be used.
+//   - must-revalidate, proxy-revalidate and no-cache forbid stale use (RFC 9111 section 4.2.4).
+//   - s-maxage forbids it too, unless the response also states a window. Its author then evidently wants stale use.
+//   - A response that is never fresh gets the policy's windows only if it is public. Applications mark a user's own
+//     pages with max-age=0 or an Expires in the past.
 func (p *Policy) setStale(o *Object, h *head) {
 	if h.mustRevalidate || h.proxyRevalidate || h.noCache {
 		return

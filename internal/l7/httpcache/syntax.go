@@ -27,8 +27,7 @@ func cutToken(s string) (token, rest string) {
 	return s[:n], s[n:]
 }
 
-// quotedEnd returns the index after the closing quote of s, which begins with a
-// quote, or -1.
+// quotedEnd returns the index after the closing quote in s, or -1 if there is none. s must begin with a quote.
 func quotedEnd(s string) int {
 	for i := 1; i < len(s); i++ {
 		switch s[i] {
@@ -116,8 +115,8 @@ func lowerByte(c byte) byte {
 	return c
 }
 
-// beginsWithOneOf reports whether the first letter of name is one of letters. Most names of fields
-// need no further comparison then.
+// beginsWithOneOf reports whether the first letter of name is one of letters. This cheap test rules out most field
+// names without a full comparison.
 func beginsWithOneOf(name, letters string) bool {
 	return name != "" && strings.IndexByte(letters, lowerByte(name[0])) >= 0
 }

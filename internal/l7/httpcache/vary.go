@@ -52,9 +52,9 @@ func MergeVary(a, b string) (names string, ok bool) {
 	return joinNames(append(strings.Split(a, ","), strings.Split(b, ",")...))
 }
 
-// AppendVariant appends the secondary key of a request: for each of names (a result of
-// VaryNames) the normalised value, in a form in which different lists of values never
-// look alike. Requests with equal keys get the same stored response.
+// AppendVariant appends the secondary key of a request. The key holds the normalised value of each field in names,
+// which is a result of VaryNames. The encoding is unambiguous, so different lists of values never give the same key.
+// Requests with equal keys get the same stored response.
 //
 // Accept-Encoding becomes the sorted set of codings that the client accepts, Accept-Language is compared
 // case-insensitively, and whitespace around commas is removed from all values. A field whose name is spelled

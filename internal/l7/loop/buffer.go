@@ -45,7 +45,7 @@ func (l *Loop) Append(b, p []byte) []byte { return append(l.Grow(b, len(p)), p..
 // Grow is like Append but adds no bytes. The result has capacity for n more.
 func (l *Loop) Grow(b []byte, n int) []byte {
 	if need := len(b) + n; need > cap(b) {
-		// Grow by a quarter at least, so that above MaxIO each small piece does not copy b.
+		// Grow by at least a quarter. Without that, a buffer larger than MaxIO would be copied for each small piece.
 		larger := append(l.Buffer(max(need, cap(b)+cap(b)/4)), b...)
 		l.Recycle(b)
 		b = larger

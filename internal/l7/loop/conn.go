@@ -23,8 +23,8 @@ const (
 	// HTTP/2 frames, of which one read brings many, are collected too.
 	directWrite  = 16<<10 + 1
 	maxCollected = 64 << 10
-	// writableMark is a threshold: if more bytes than this were buffered, the user gets Writable once they are all
-	// written.
+	// writableMark is a threshold in bytes. If the buffered output has exceeded it, the user gets Writable once all of
+	// that output is written.
 	writableMark = 32 << 10
 	// firstRead is the size of a connection's first read. The size doubles after each full read. It starts small
 	// because the bytes have to be buffered if their destination is slow.
@@ -150,10 +150,10 @@ func (c *Conn) readable(events uint32) {
 	}
 }
 
-// hangUp handles a connection that no longer works in either direction. There may still be unread input: after both
-// sides have sent FIN, after a Unix socket was closed, or if a backend sent a response before it reset the connection.
-// A paused user gets that input after Resume. Until then the socket is removed from epoll, which would otherwise report
-// it in every turn.
+// hangUp handles a connection that no longer works in either direction. There may still be unread input, for example
+// after both sides have sent FIN, after a Unix socket was closed, or if a backend sent a response before it reset the
+// connection. A paused user gets that input after Resume. Until then the socket is removed from epoll, because epoll
+// would report the hang-up in every turn.
 func (c *Conn) hangUp() {
 	err := c.socketError()
 	switch unread := c.paused && !c.finReceived && !c.closePending; {
@@ -255,15 +255,15 @@ func (c *Conn) setInterest(want uint16) {
 	_ = c.loop.control(unix.EPOLL_CTL_MOD, int(c.fd), uint32(want), c.index, c.generation)
 }
 
-// Pause stops calls of Received. It needs a system call only when input arrives. The next
-// reads are small, because the other side was slow.
+// Pause stops calls of Received. It makes no system call unless input arrives during the pause. Afterwards reads start
+// small again, because a pause means that the input's destination is slow.
 func (c *Conn) Pause() {
 	c.paused = true
 	c.SetReadSize(0)
 }
 
-// SetReadSize limits the next read to n bytes, or to 16 KiB if n is less. n should be what
-// the other side can take.
+// SetReadSize limits the next read to n bytes, or to 16 KiB if n is less. n should be what the input's destination can
+// take.
 func (c *Conn) SetReadSize(n int) { c.readSize = uint32(min(max(n, firstRead), MaxIO)) }
 
 // Resume ends a Pause.
@@ -335,8 +335,8 @@ func (c *Conn) HandOver() (fd int, unsent []byte) {
 	return c.Release(), unsent
 }
 
-// Adopt is like Init, for a connection from another process. written and unsent are that process's results of Written
-// and HandOver, and wasDialed is set if it had dialled the connection. If the loop cannot watch the socket, the
+// Adopt is like Init, for a connection from another process. written and unsent are what Written and HandOver returned
+// in that process. wasDialed is set if that process dialled the connection. If the loop cannot watch the socket, the
 // connection is closed, and its user gets Ended in a later turn.
 func (c *Conn) Adopt(l *Loop, fd int, u User, wasDialed bool, written uint64, unsent []byte) {
 	if err := c.Init(l, fd, u); err != nil {

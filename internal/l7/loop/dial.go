@@ -55,8 +55,8 @@ func (c *Conn) Dial(l *Loop, to Remote, d Dialer) error {
 	return c.dial(l, to, d)
 }
 
-// cancelQueuedDial counts a queued connection that was closed. Once more than half of the queued connections are
-// closed, it removes them, because the queues can grow long while kernel memory is short.
+// cancelQueuedDial notes that a queued connection was closed. Once more than half of the queued connections are closed,
+// it removes the closed ones. That matters because the queues can grow long while kernel memory is short.
 func (l *Loop) cancelQueuedDial() {
 	l.canceledDials++
 	if 2*l.canceledDials <= len(l.priorityDials)+len(l.queuedDials) {

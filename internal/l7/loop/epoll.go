@@ -85,8 +85,8 @@ func (l *Loop) unfinished() bool {
 		len(l.queuedDials) > 0 && l.memoryPressure.level() == pressureNone
 }
 
-// poll blocks for a short time without informing the Go scheduler. The signal with which
-// the runtime stops the world interrupts it.
+// poll blocks for a short time without informing the Go scheduler. It does not delay a stop-the-world pause, because
+// the runtime's signal interrupts it.
 func (l *Loop) poll(timeout time.Duration) (int, error) {
 	n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(l.epoll),
 		uintptr(unsafe.Pointer(&l.events[0])), uintptr(len(l.events)), uintptr(timeout/time.Millisecond), 0, 0)

@@ -18,9 +18,9 @@ const (
 )
 
 // sleepIdle replaces sleep for a loop that only runs timers, to save CPU time. After each blocking system call, the Go
-// runtime's monitor thread polls 60 times before it takes the processor away. To avoid that for every timer, another
-// goroutine makes a single blocking call that lasts until the next event, and the loop waits for that goroutine or for
-// a runtime timer.
+// runtime's monitor thread polls 60 times before it takes the processor away. With sleep, every timer would cost that
+// much. So here another goroutine makes a single blocking call, which lasts until the next event. The loop waits for
+// that goroutine or for a runtime timer.
 func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
 	l.idleSince.Store(int64(l.lastEvent))
 	l.idle.Store(true)

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// KeepAlive makes the kernel end a connection whose peer has vanished, after 3 minutes of silence, or sooner if the sysctls of
-// the host say so. Accepted sockets inherit it from their listener. It has no effect on a Unix socket.
+// KeepAlive makes the kernel end a connection whose peer has vanished. That takes 3 minutes of silence, or less if the
+// host's sysctls say so. Accepted sockets inherit the setting from their listener. It has no effect on a Unix socket.
 func KeepAlive(fd int) {
 	for _, most := range [...]struct{ option, value int }{{unix.TCP_KEEPIDLE, 120}, {unix.TCP_KEEPINTVL, probeAfter},
 		{unix.TCP_KEEPCNT, 4}} {

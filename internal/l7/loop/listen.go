@@ -100,7 +100,8 @@ func (ln *Listener) ready(uint32) {
 func (ln *Listener) pause() {
 	ln.pauses.Add(1)
 	ln.loop.acceptPauses.Add(1)
-	// Even with no events selected, epoll would report a socket that another process has shut down.
+	// Remove the socket from epoll entirely. If another process has shut it down, epoll reports it even with no events
+	// selected.
 	_ = ln.loop.control(unix.EPOLL_CTL_DEL, ln.fd, 0, 0, 0)
 	ln.loop.Set(&ln.pauseTimer, acceptBackoff, ln)
 }

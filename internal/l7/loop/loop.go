@@ -36,7 +36,8 @@ const (
 	// pollTime is how long a wait first blocks without informing the Go scheduler. Most waits in a busy loop are
 	// shorter than this. During a longer wait, the processor must be freed for other goroutines.
 	pollTime = time.Millisecond
-	// maxSleep bounds a wait. It thus also bounds how long LastTurn can hide a loop that fails to wake up.
+	// maxSleep bounds a wait. LastTurn treats a sleeping loop as healthy, so this also bounds how long a loop that
+	// fails to wake up goes unnoticed.
 	maxSleep = 2 * time.Second
 	// slowTurn is the duration from which a turn counts as slow.
 	slowTurn = 10 * time.Millisecond
@@ -74,7 +75,7 @@ type Loop struct {
 	queuedDials    []dial // connections to begin in a later turn
 	priorityDials  []dial // like queuedDials, for those with Remote.Priority
 	lastDialNumber uint32 // number of the last queued dial
-	canceledDials  int    // at least the number of closed connections in both queues
+	canceledDials  int    // upper bound on the closed connections in both queues
 
 	memoryPressure memoryPressure
 
@@ -310,8 +311,8 @@ func (l *Loop) Clock() time.Duration { return time.Since(l.start) }
 // At converts a result of Now to a wall-clock time.
 func (l *Loop) At(d time.Duration) time.Time { return l.wall.Add(d - l.wallAt) }
 
-// LastTurn returns when the last turn began, or the current time while the loop sleeps as planned. It has a
-// monotonic clock reading, so time.Since works even if the wall clock is set. Any thread may call it.
+// LastTurn returns when the last turn began. While the loop sleeps and is not overdue, it returns the current time. The
+// result has a monotonic clock reading, so time.Since works even if the wall clock is set. Any thread may call it.
 func (l *Loop) LastTurn() time.Time {
 	return l.start.Add(min(time.Duration(l.lastTurn.Load()), l.Clock()))
 }
@@ -348,7 +349,7 @@ type progress struct{ turns, sleeps uint64 }
 // before Run. Any thread may call it.
 func (l *Loop) Goroutine() int64 { return l.goroutine.Load() }
 
-// goroutine returns the number of the calling goroutine, which only a traceback contains.
+// goroutine returns the number of the calling goroutine. It parses a traceback, because Go offers no other way.
 func goroutine() (n int64) {
 	var b [32]byte
 	for _, c := range b[len("goroutine "):runtime.Stack(b[:], false)] {

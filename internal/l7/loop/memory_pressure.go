@@ -12,10 +12,9 @@ import (
 // memory for TCP.
 var ErrMemoryPressure = errors.New("peer is not reading, and kernel TCP memory is short")
 
-// All sockets of a host share the kernel's memory for TCP. When it is used up, the kernel
-// drops segments of any connection. A peer that requests much and reads nothing occupies up
-// to 3 MiB, most of it in the socket of a backend on the same host. It costs the peer a
-// single packet.
+// All sockets of a host share the kernel's memory for TCP. When that memory is used up, the kernel drops segments of
+// any connection. A peer that requests a large response and reads nothing occupies up to 3 MiB, most of it in the
+// socket of a backend on the same host. The peer has to send only a single packet for that.
 //
 // So if a loop has many stalled connections and kernel memory is short, it closes some of
 // them before stallTimeout. Meanwhile it also begins new connections to backends slowly,
@@ -133,8 +132,8 @@ func (s *memoryPressure) Expired(*Timer) {
 	}
 }
 
-// closeStalled closes connections that have made no progress for longer than after, the longest stalled first. It
-// closes at most maxClosed, or minClosed if that is more.
+// closeStalled closes connections whose time without progress exceeds the parameter after. It starts with the one that
+// has stalled longest, and closes at most max(maxClosed, minClosed).
 func (s *memoryPressure) closeStalled(after time.Duration, maxClosed int) {
 	now := s.loop.now
 	s.stalled = 0

@@ -73,8 +73,8 @@ func (c *Conn) writePipe(n int) {
 		c.stopWriting(errno)
 		return
 	}
-	// A short splice may have consumed the error of a RST, which a read would then report as a FIN.
-	// A write that follows at once fails again.
+	// Write the rest at once. A short splice may have consumed the error of a RST, and a read would then mistake the
+	// RST for a FIN. A write fails again, and so reveals the error.
 	c.write(rest, true)
 }
 

@@ -11,8 +11,8 @@ const (
 	slots = 1024 // must be a power of two; a revolution takes 16 s
 )
 
-// Timer calls its owner once. Embed it in the owner, and it needs no allocation. Moving it to a later time is cheap,
-// because that only stores the time.
+// Timer calls its owner once. If it is embedded in the owner, it needs no allocation. Postponing a timer is cheap,
+// because that only stores the new time.
 type Timer struct {
 	next, prev *Timer // links in a slot's list; nil if the timer is in no slot
 	owner      Expirer
@@ -24,9 +24,8 @@ type Timer struct {
 // Expirer owns timers. t is the one that expired.
 type Expirer interface{ Expired(t *Timer) }
 
-// wheel is a hashed timing wheel (Varghese and Lauck, 1987). A timer is in the slot of the
-// tick at which the loop checks it next. That is never later than the tick at which it
-// expires.
+// wheel is a hashed timing wheel (Varghese and Lauck, 1987). Each slot stands for one tick. A timer waits in the slot
+// for the tick at which the loop will next check it. That tick may be earlier than the timer's expiry, but never later.
 type wheel struct {
 	heads    [slots]Timer
 	occupied [slots / 64]uint64
@@ -64,9 +63,8 @@ func (l *Loop) Stop(t *Timer) {
 	t.armed, t.owner = false, nil
 }
 
-// Disarm cancels a timer that will soon be set again. The timer stays in its slot until the
-// loop checks it, so Set only stores the new time. Its memory must not be reused before
-// Stop.
+// Disarm cancels a timer that will soon be set again. The timer stays in its slot until the loop checks it, so the next
+// Set only stores the new time. Call Stop before reusing the timer's memory.
 func (l *Loop) Disarm(t *Timer) { t.armed = false }
 
 // Left returns the time until t expires, or 0.

@@ -15,9 +15,9 @@ const maxUnsent = 128 << 10
 // accepts. Without it a peer that does not read costs the kernel megabytes.
 func LimitUnsent(listener int) { limitUnsent(listener, maxUnsent) }
 
-// maxUnsentFile returns the limit while SendFile sends. It is higher, because the kernel buffers no
-// copies then, and each wake-up of the loop costs CPU time. The bytes still count as TCP memory, so
-// only a few blocked connections get the whole send buffer (4 MiB by default).
+// maxUnsentFile returns the limit on unsent bytes while SendFile sends. It is higher than maxUnsent, because the kernel
+// then buffers no copies, and fewer wake-ups save CPU time. The bytes still count as TCP memory, so only a few blocked
+// connections get the whole send buffer (4 MiB by default).
 func (l *Loop) maxUnsentFile() int {
 	if len(l.memoryPressure.blocked) < minBlocked {
 		return 8 << 20
@@ -29,9 +29,9 @@ func limitUnsent(fd, n int) {
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) // a unix socket does not support it
 }
 
-// A fast connection's limit on unsent bytes is what its peer reads in 5 to 10 ms, up to 1 MiB. The kernel then needs
-// fewer and larger writes, and the queue adds little delay. This is hard to abuse, because a peer must first read at
-// least twice as much as it can then leave occupied.
+// A fast connection's limit on unsent bytes is what its peer reads in 5 to 10 ms, up to 1 MiB. The loop then needs
+// fewer and larger writes, and the queue adds little delay. This is hard to abuse: to tie up some amount of memory, a
+// peer must first read at least twice that amount.
 const (
 	ratePeriod   = 40 * time.Millisecond
 	rateUnit     = 4 * maxUnsent // bytes that the peer must read per period to earn each maxUnsent of the limit
@@ -69,7 +69,7 @@ func (r *outputRate) update(now time.Duration, written uint64) bool {
 	return changed
 }
 
-// noteRoom records that the kernel had room for n more bytes when its total of accepted bytes was written.
+// noteRoom records that the kernel has room for n more bytes. written is the total that the kernel has accepted so far.
 func (r *outputRate) noteRoom(written uint64, n int) {
 	r.roomEnd = uint8((written + uint64(min(n, maxUnsent<<maxDoublings))) / roomUnit)
 }
@@ -124,8 +124,8 @@ func (c *Conn) Pace() int {
 		c.rate.doublings = doublings
 		limitUnsent(int(c.fd), c.rate.limit())
 	}
-	// The kernel alone would exceed a low limit, because it first fills its last buffer of up to 64 KiB. It reports
-	// a socket as writable below half of the limit.
+	// Enforce a low limit here. The kernel would exceed it, because it always fills its last buffer of up to 64 KiB.
+	// Compare with half of the limit, because the kernel reports a socket as writable below that.
 	if c.rate.doublings < 0 && int(info.Notsent_bytes)+c.Buffered() >= c.rate.limit()/2 {
 		c.block()
 		return 0

@@ -10,9 +10,8 @@ import (
 )
 
 const (
-	// busyInterval is the time between checks while a loop works. A loop that is in the
-	// same iteration at two checks has delayed all its connections for at least that
-	// time.
+	// busyInterval is the time between checks while a loop works. If two checks find a loop in the same iteration, it
+	// has delayed all its connections for at least this long.
 	busyInterval = 10 * time.Millisecond
 	// idleInterval is the time between checks while all loops sleep; loop.Pacer extends it for idle ones.
 	idleInterval = 100 * time.Millisecond

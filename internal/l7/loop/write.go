@@ -112,7 +112,7 @@ func (c *Conn) writeNow(p []byte) (consumed int, blocked bool) {
 		if c.seesReadError() {
 			c.stopWriting(errno)
 		}
-		return 0, false // if no read will report the error, the flush at the end of the turn does
+		return 0, false // a later read reports the error, or else the flush at the end of the turn
 	}
 	blocked = n < min(len(waiting)+len(p), maxWrite)
 	c.written += uint64(n)
@@ -227,9 +227,9 @@ type stall struct {
 // acked returns how many bytes the peer's kernel has acknowledged.
 func (c *Conn) acked() uint64 { return c.written + uint64(c.Buffered()) - uint64(c.Unacked()) }
 
-// Expired implements Expirer. It checks the progress of a blocked write by counting acknowledged bytes. The bytes that
-// the kernel accepts would mislead: the kernel may buffer megabytes that the peer never reads, or accept nothing until
-// the peer has read a third of its buffer.
+// Expired implements Expirer. It checks the progress of a blocked write by counting acknowledged bytes. Counting the
+// bytes that the kernel accepts would be misleading. The kernel may buffer megabytes that the peer never reads, or
+// accept nothing until the peer has read a third of the buffer.
 func (c *Conn) Expired(*Timer) {
 	progress := c.acked() - c.stall.acked
 	switch {
@@ -360,8 +360,8 @@ func (c *Conn) HasInput() bool {
 // Written returns how many bytes the kernel has accepted since the connection began.
 func (c *Conn) Written() uint64 { return c.written }
 
-// ReadByPeer returns how many written bytes the peer may have read, after Ended reported
-// err for a TCP connection. A FIN acknowledges everything that its sender had received. A
+// ReadByPeer returns how many of the written bytes the peer may have read. Call it with the error that Ended reported
+// for a TCP connection. A FIN acknowledges everything that the peer had received, so the peer cannot have read more. A
 // RST acknowledges nothing, so the peer may have read everything.
 func (c *Conn) ReadByPeer(err error) uint64 {
 	if err == io.EOF || errors.Is(err, unix.EPIPE) {
@@ -399,9 +399,9 @@ func (c *Conn) Finish() {
 // probes, in seconds.
 const probeAfter = 15
 
-// Probe enables TCP keep-alive, so that Ended is called when a silent peer is gone. Linux
-// forgets a closed socket that still waits for our FIN after net.ipv4.tcp_fin_timeout (60 s
-// by default), and responds to the next probe with a RST.
+// Probe enables TCP keep-alive, so that Ended is called when a silent peer is gone. For example, the peer may have
+// closed its socket and be waiting for our FIN. Linux forgets such a socket after net.ipv4.tcp_fin_timeout (60 s by
+// default), and then answers the next probe with a RST.
 func (c *Conn) Probe() {
 	for option, value := range map[int]int{unix.TCP_KEEPIDLE: probeAfter, unix.TCP_KEEPINTVL: probeAfter, unix.TCP_KEEPCNT: 3} {
 		_ = unix.SetsockoptInt(int(c.fd), unix.IPPROTO_TCP, option, value) // a unix socket does not need it: its end is reported at once

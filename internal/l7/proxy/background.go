@@ -11,9 +11,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// This file runs the filters' Run functions, from when their configuration is committed until they are replaced and
-// their last request has ended. It also reads their gauges. All methods may be called concurrently. Start at
-// backgroundRunner.Commit.
+// This file runs the filters' Run functions and reads their gauges. A Run function starts when its configuration is
+// committed. It is stopped once the filter has been replaced and its last request has ended. All methods may be called
+// concurrently. Start at backgroundRunner.Commit.
 
 const (
 	usageScanInterval = 500 * time.Millisecond // how often to check whether a replaced filter still has requests

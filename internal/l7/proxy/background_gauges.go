@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Samples returns the gauges of the filters in the latest commit. Replaced filters are left out, or the same list would
-// be counted twice.
+// Samples returns the gauges of the filters in the latest commit. Replaced filters are left out, because a filter and
+// its replacement would report the same things twice.
 func (r *backgroundRunner) Samples() []stats.Sample {
 	var current []*l7.Filter
 	r.mu.Lock()

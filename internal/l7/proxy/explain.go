@@ -19,9 +19,10 @@ import (
 type Explanation struct {
 	Route   *config.Route // the request's route; nil if none matches
 	Refused *l7.Error     // the error with which the request is rejected, or nil
-	// Mismatches has an entry for each configured route. The entry is "" if the route matches, and "redirect" if it
-	// would redirect the request to itself. Otherwise it names the first condition that the request does not meet:
-	// listener, host, sni, path, method, client or not, or else header, query or cookie followed by the name.
+	// Mismatches has an entry for each configured route. The entry is "" if the route matches, and "redirect" if the
+	// route would redirect the request to itself. Otherwise it names the first condition that the request does not
+	// meet: "listener", "host", "sni", "path", "method", "client" or "not". For a named value, it is "header", "query"
+	// or "cookie", followed by the name.
 	Mismatches []string
 	// Applied and Skipped divide the listener's and the route's filters by the result of their conditions.
 	Applied, Skipped []*config.FilterSpec

@@ -21,20 +21,20 @@ func DecodeHandover(text []byte, fds []int) (h *Handover, sockets int, err error
 	return handover.Decode(text, fds)
 }
 
-// Export passes the open connections to give, group by group, as soon as they can move to a receiver that reads these
-// formats. While reads is 0 it passes none, but a drain still spares them. give runs on the loops, must not block, and
-// takes ownership of the sockets.
+// Export hands over the open connections by calling give for each group, as soon as that group can move. reads is the
+// set of formats that the receiver understands. While reads is 0, nothing is exported, but a drain still spares the
+// connections. give runs on the loops, must not block, and takes ownership of the sockets.
 //
-// The caller must call Transferred or Reclaim for each group. Until then the group counts as open. While 64 sockets or
-// 4 MiB are waiting for that call, no more are exported, and the rest are still served here. Calling Export again
-// replaces the receiver.
+// The caller must call Transferred or Reclaim for each group. Until then the group counts as open. Exporting pauses
+// while 64 sockets or 4 MiB are waiting for such a call, and the remaining connections are still served here. Calling
+// Export again replaces the receiver.
 func (p *Proxy) Export(reads Formats, give func(*Handover)) { p.server.Export(reads, give) }
 
 // EndExport stops exporting. If the proxy is draining, the remaining connections then drain.
 func (p *Proxy) EndExport() { p.server.EndExport() }
 
-// Transferred counts a group as closed here. If confirmed is set, another process has it now. Otherwise that process
-// may have it, but has not said so.
+// Transferred counts a group as closed in this process. confirmed is set if the receiver has confirmed that it has the
+// group. Without a confirmation, the receiver may or may not have it.
 func (p *Proxy) Transferred(h *Handover, confirmed bool) { p.server.Transferred(h, confirmed) }
 
 // Reclaim serves an exported group again, even if its listener or backend has been removed in the meantime. If the

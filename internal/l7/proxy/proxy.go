@@ -44,8 +44,8 @@ type Options struct {
 	// Span receives each sampled span as an OTLP JSON object, which is valid only during the call. It runs on the loops
 	// and must not block. If it is nil, traces are only propagated.
 	Span func([]byte)
-	// Start is called by each Prepare until a configuration has been committed, before the filters' Start functions. It
-	// may be nil.
+	// Start, if not nil, is called by Prepare before the filters' Start functions. Once a configuration has been
+	// committed, it is not called again.
 	Start func(context.Context) error
 	// Spoil overwrites each request's memory when the request ends. Tests use it to find filters that keep that memory
 	// without copying it.
@@ -137,8 +137,8 @@ func (p *Proxy) Commit(s *Snapshot) {
 	p.followPeers()
 }
 
-// SetState sets the health of the backends, the operator overrides and the other nodes. It closes connections that
-// these no longer allow.
+// SetState sets the health of the backends, the operator overrides and the other nodes. It closes connections that the
+// new state no longer allows.
 func (p *Proxy) SetState(s state.State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -171,9 +171,9 @@ func (p *Proxy) followPeers() {
 	p.server.ListenForNodes(bind) // call it even without a change, because it may have failed last time
 }
 
-// Drain stops accepting connections and asks clients to close theirs, so that idle connections and short requests end
-// before deadline. At the time end, it closes the remaining connections. Done is closed when none is left. A further
-// call can only move end to an earlier time.
+// Drain stops accepting connections and asks clients to close theirs, so that idle connections and short requests
+// finish before deadline. Connections that are still open at end are closed. The channel from Done is closed when no
+// connection is left. Calling Drain again can only bring end forward.
 func (p *Proxy) Drain(deadline, end time.Time) {
 	p.limiter.Drain()
 	p.server.Drain(deadline, end)

@@ -10,8 +10,8 @@ import (
 const StartTimeout = 30 * time.Second
 
 // start runs Options.Start if there is no configuration yet, and then the Start functions of the new filters in s.
-// Their context stays valid after a success, because client libraries for databases and identity providers often keep
-// it.
+// After a success, the context passed to these functions is not cancelled, because client libraries for databases and
+// identity providers often keep using it.
 func (p *Proxy) start(s *Snapshot) (err error) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	limit := time.AfterFunc(StartTimeout, func() { cancel(fmt.Errorf("it did not return within %v", StartTimeout)) })
@@ -34,7 +34,7 @@ func (p *Proxy) start(s *Snapshot) (err error) {
 	return nil
 }
 
-// callStart returns when ctx ends, even if the function does not.
+// callStart calls a Start function. It returns when ctx ends, even if that function is still running.
 func (p *Proxy) callStart(ctx context.Context, name string, start func(context.Context) error) error {
 	result := make(chan error, 1)
 	go func() {

@@ -26,9 +26,9 @@ type listenerMatcher struct {
 	config *config.Match
 }
 
-// Applies reports whether a filter runs for a request. If the request's readings disagree, it takes the safe choice: a
-// guard runs, and a cache does not. Any other filter may add or remove rights, so there is no safe choice, and the
-// request gets an error as it would from Select.
+// Applies reports whether a filter runs for a request. If the request's readings disagree, Applies takes the safe
+// choice: a guard runs, and a cache does not. For any other filter there is no safe choice, because it may either add
+// or remove rights. The request then gets an error, as it would from Select.
 func (c *Condition) Applies(r *Readings) (bool, error) {
 	if method := r.session.Request.Method; c.role.Has(config.Caches) && method != "GET" && method != "HEAD" {
 		return true, nil // the cache stores nothing for this request, but must invalidate other clients' responses
@@ -118,8 +118,8 @@ func ReadingsOf(s *l7.Session, host h1.Authority, normalize bool) Readings {
 	return r
 }
 
-// agree reports whether a condition gives the result want for all the other readings. The canonical reading must have
-// been evaluated first.
+// agree reports whether c evaluates to want for every reading other than the canonical one. The canonical reading must
+// have been evaluated first.
 func (r *Readings) agree(c *Condition, want bool) bool {
 	if r.tooMany && c.comparesPaths() {
 		return false

@@ -26,8 +26,8 @@ type routeGroup struct {
 const fewRoutes = 8
 
 // condition is a method, header field, query parameter or cookie that a route requires. If the route matches the value
-// by pattern, it holds only the name. Names and methods are hashed case-insensitively. A collision is harmless, because
-// it only adds routes to compare.
+// by pattern, the condition holds only the name. Names and methods are hashed case-insensitively. A collision is
+// harmless, because it only adds routes to compare.
 type condition struct {
 	name     uint64
 	value    string
@@ -165,7 +165,8 @@ func (s *search) group(g *routeGroup) {
 	}
 }
 
-// named searches the routes that require this name, with this value or with any. It returns how many it compared.
+// named searches the routes that require the name in c, either with c's value or with any value. It returns how many
+// routes it compared.
 func (s *search) named(g *routeGroup, c condition) (compared int) {
 	compared = s.list(g.byCondition[c])
 	if g.hasNames {

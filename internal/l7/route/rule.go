@@ -167,7 +167,7 @@ func newPaths(texts []string, position int) (paths []pathMatch, err error) {
 	return paths, nil
 }
 
-// newClients returns a list for each file, and one for the other networks.
+// newClients returns one list for each file of networks, and one more for the networks written in the configuration.
 func newClients(networks []config.Network, files *netlist.Files) (lists []netlist.List, err error) {
 	var listed []netip.Prefix
 	for _, n := range networks {

@@ -26,11 +26,14 @@ type lookup struct {
 	unknownMethod bool // assume a backend that does not read "get" as GET
 }
 
-// Host is the most specific host in a listener's routes that matches a request, or zero if none does. It can only be a
-// host from the configuration, so a client cannot invent new values.
+// Host identifies which of the hosts in a listener's routes matches a request. If several match, it is the most
+// specific one. If none does, Host is zero. The value always comes from the configuration, so a client cannot invent
+// new ones.
 type Host struct {
-	ID   *HostID
-	Name string // a host name; ".suffix" or "prefix." for a wildcard, pointing into the request; or "~pattern"
+	ID *HostID
+	// Name is the host that matched. It is a plain host name, ".suffix" or "prefix." for a wildcard, or "~pattern" for
+	// a pattern. For a wildcard, the string points into the request's memory.
+	Name string
 }
 
 // HostID identifies one of a table's hosts by pointer.
@@ -49,12 +52,12 @@ var (
 //
 // The canonical path selects the route. But a backend may read the path or the query differently, and serve a resource
 // that another route protects with its filters. For example, some backends read /public/..;/admin as /admin. So Select
-// also looks up the route for each other reading. If the routes differ, it returns the one that has the filters of all of
-// them, and an error if there is no such route. It also returns an error if a reading matches no route, or a route
-// with redirect or respond.
+// also looks up the route for each other reading. If the readings lead to different routes, Select returns the one
+// whose filters include those of all the others. It returns an error if there is no such route. It also returns an
+// error if a reading matches no route, or matches a route with redirect or respond.
 //
-// host is the request's parsed Host, and normalize is its listener's setting of that name. Select sets named even if no
-// route matches.
+// host is the request's parsed Host field, and normalize is the listener's normalize setting. Select stores the
+// matching host in named, even if no route matches.
 func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *Host) (*Rule, error) {
 	path, unambiguous := urlpath.OfTarget(s.Request.Target)
 	k := lookup{session: s, host: host.Name, port: host.Port, path: path}
@@ -111,8 +114,9 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	return route, nil
 }
 
-// withValueReadings compares route with the routes for the other readings of repeated values. It returns the strictest,
-// or nil if none covers all the others. k must already have been looked up, because that is what finds the repetitions.
+// withValueReadings compares route with the routes for the other readings of repeated values. It returns the strictest
+// route, or nil if none covers all the others. The caller must already have looked up k, because the lookup records in
+// k whether values repeat.
 func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
 	if !x.matchesValues || !k.repeats && !k.spellings && !semicolons { // all readings agree
@@ -142,8 +146,9 @@ func (r *Rule) stricterOf(other *Rule) *Rule {
 	return nil
 }
 
-// covers reports whether r has all of other's filters, and no extra ones except those that add no rights. An extra
-// filter is not always safer: a headers filter, for example, may add a password to the request.
+// covers reports whether r is at least as strict as other. It must have all of other's filters, and any extra filters
+// must be ones that grant no rights. An extra filter is not always safer: a headers filter, for example, may add a
+// password to the request.
 func (r *Rule) covers(other *Rule) bool {
 	if r.respondsItself() || other.respondsItself() {
 		return false

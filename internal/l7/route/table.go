@@ -247,8 +247,8 @@ func (s *search) patternHosts(p *patternHosts) {
 	}
 }
 
-// hostNamed searches the routes for a name or a wildcard. Call it for the most specific name last, because it sets
-// namedHost.
+// hostNamed searches the routes for a name or a wildcard. Each match overwrites namedHost, so call it for the most
+// specific name last.
 func (s *search) hostNamed(name string) {
 	if h := s.hosts[name]; h != nil {
 		s.namedHost = Host{(*HostID)(h), name}

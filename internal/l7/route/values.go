@@ -17,8 +17,8 @@ import (
 type valueReading struct {
 	uses       occurrence
 	semicolons bool // ";" separates parameters, as "&" does (HTML 4.01, appendix B.2.2)
-	// spellings selects how misspelt names are read. If it is set, X.Role counts as the header X-Role, but " a" does
-	// not count as the parameter a. If it is not set, the opposite applies.
+	// spellings selects which of two kinds of misspelt name the backend accepts. If it is set, the header X.Role counts
+	// as X-Role. If it is not set, the parameter " a" counts as "a". No reading accepts both.
 	spellings bool
 }
 
@@ -31,8 +31,8 @@ const (
 	lastValue                    // PHP, Rails and Django
 )
 
-// otherReadings lists all readings except the zero value, which selects the route. Those with spellings set come last,
-// because any earlier reading may be the first to find such a spelling.
+// otherReadings lists all readings except the zero value, which is the one that selects the route. Readings with
+// spellings set come last. They are needed only if a misspelt name was found, and any earlier reading may find one.
 var otherReadings = func() (all []valueReading) {
 	for _, spellings := range [...]bool{false, true} {
 		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {

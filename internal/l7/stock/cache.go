@@ -12,7 +12,7 @@ type CacheSettings struct {
 	// response is stored only with Cache-Control: public. It applies neither to event streams nor
 	// to requests with cookies or credentials that are not in the key.
 	TTL time.Duration
-	// Heuristic derives this lifetime from Last-Modified (RFC 9111 section 4.2.2).
+	// Heuristic derives the lifetime from Last-Modified if a response states none (RFC 9111 section 4.2.2).
 	Heuristic bool
 	// StaleRevalidate and StaleError are how long after its lifetime a response is served
 	// while the cache refreshes it, or if the refresh fails. The directives of RFC 5861 in
@@ -30,8 +30,8 @@ type CacheSettings struct {
 	WithoutQuery []string
 	// Headers and Cookies list, in lower case, the names whose values are part of the key.
 	Headers, Cookies []string
-	// DropsCookies reports whether the Upstream phase removes the other cookies from a request. If so, the response is
-	// not allowed to replace those cookies. It may be nil.
+	// DropsCookies reports whether the Upstream phase removes the cookies that are not in Cookies from a request. If
+	// so, the response is not allowed to replace the removed cookies. DropsCookies may be nil.
 	DropsCookies func(*l7.Request) bool
 }
 

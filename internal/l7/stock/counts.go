@@ -12,8 +12,8 @@ import (
 type Rate struct {
 	Key       uint64        // from Counts.Key or Counts.KeyOfAddress
 	Interval  time.Duration // the time between requests at the average rate; 0 means no limit
-	Tolerance time.Duration // how much earlier than that a request may come
-	Wait      time.Duration // an even earlier request is delayed by up to this long instead of getting a 429
+	Tolerance time.Duration // how far ahead of that rate a request may arrive
+	Wait      time.Duration // beyond Tolerance, a request is delayed by up to this long before it gets a 429
 	DryRun    bool          // requests are neither rejected nor delayed; see Enforce
 	Shared    bool          // several clients may share the key, so protect.ban does not count its 429s
 	InFlight  int           // the limit on concurrent requests; 0 means no limit
@@ -71,15 +71,16 @@ func (c *Counts) Key(text string) uint64 { return (*quota.Counts)(c).Key(text) }
 // KeyOfAddress returns the key for an address.
 func (c *Counts) KeyOfAddress(a netip.Addr) uint64 { return (*quota.Counts)(c).KeyOfAddress(a) }
 
-// Take counts a request and returns 0, or returns how long the client has to wait. interval is the time between
-// requests at the average rate, and requests may arrive up to tolerance earlier than that. For example, an interval of
-// 100 ms and a tolerance of 900 ms allow 10 requests a second, in bursts of up to 10.
+// Take counts a request and returns 0 if the request is within the rate. If not, it returns how long the client has to
+// wait. interval is the time between requests at the average rate, and requests may arrive up to tolerance ahead of
+// that rate. For example, an interval of 100 ms and a tolerance of 900 ms allow 10 requests a second, in bursts of up
+// to 10.
 func (c *Counts) Take(key uint64, at time.Time, interval, tolerance time.Duration) time.Duration {
 	return max(0, c.table().Reserve(key, at, interval, tolerance))
 }
 
-// Reserve is like Take, for a Rate. If it counts the request, it returns how long to delay it. Otherwise it returns how
-// long the client must wait before it retries.
+// Reserve is like Take, for a Rate. If the request is allowed, Reserve counts it and returns how long to delay it. If
+// the request is rejected, retryAfter is how long the client must wait before it tries again.
 func (c *Counts) Reserve(r *Rate, at time.Time) (delay, retryAfter time.Duration) {
 	result := c.table().Reserve(r.Key, at, r.Interval, r.Tolerance+r.Wait)
 	return max(0, -result-r.Tolerance), max(0, result)

@@ -14,21 +14,21 @@ import (
 // Extras holds the additional phases and declarations that only a stock filter can have.
 type Extras struct {
 	// ProxyFields names request fields in which this filter describes the client's connection. The proxy treats them
-	// like X-Real-IP: it removes them from incoming requests, as it does the fields in Identity, unless a trusted proxy
-	// sent them.
+	// like X-Real-IP: unless a trusted proxy sent them, it removes them from incoming requests, as it does the fields
+	// in Identity.
 	ProxyFields []string
 
 	// Discards lists patterns, such as x-debug-*, for the request fields that this filter removes or sets for the
 	// backend. If the filter is on a listener and has no condition, the proxy removes the client's values before
 	// routing, so that no condition or limit depends on them.
 	//
-	// The proxy still keeps the fields that one of the listener's filters names in Copies, the fields that it accepts
-	// from a trusted proxy, and the fields that clients send on their own behalf (see Identity).
+	// The proxy still keeps three kinds of fields: those that one of the listener's filters names in Copies, those that
+	// it accepts from a trusted proxy, and those that clients send on their own behalf (see Identity).
 	Discards []string
 
-	// Sets names request fields that this filter sets or adds for the backend. If the filter's conditions select
-	// certain clients, by address, header, cookie or parameter, the proxy removes these fields from all incoming
-	// requests, as it does the fields in Identity.
+	// Sets names request fields that this filter sets or adds for the backend. The filter's conditions may select
+	// certain clients by address, header, cookie or parameter. In that case the proxy removes these fields from all
+	// incoming requests, as it does the fields in Identity.
 	Sets []string
 
 	// Copies names the request fields whose values this filter puts into other fields.

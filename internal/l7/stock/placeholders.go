@@ -223,16 +223,17 @@ func (s *Session) named(v placeholder.Value, isKey bool) (first string, err erro
 	return first, nil
 }
 
-// pathMatch caches the last match of one of the route's patterns. Package regexp allocates the indices, so all groups
-// share one match.
+// pathMatch caches the last match of one of the route's patterns. Each match allocates its indices, so the placeholders
+// for all groups reuse a single match.
 type pathMatch struct {
 	pattern *regexp.Regexp
 	path    string
 	indices []int // nil if the pattern does not match
 }
 
-// group returns a capture group from the route's first matching pattern, or "" if no pattern has this group. Except in
-// keys, reserved characters stay escaped if the pattern matches them that way.
+// group returns a capture group from the route's first matching pattern, or "" if no pattern has this group. If the
+// pattern also matches the path with its reserved characters still escaped, the result keeps those escapes. That does
+// not apply to keys.
 func (s *Session) group(name string, into placeholder.Destination) (string, error) {
 	if s.Route == nil {
 		return "", nil

@@ -117,9 +117,11 @@ func (s *Session) DiscardBody() *l7.Response {
 }
 
 // EditedHeader returns a copy of the request's fields with the changes that earlier filters will make for the backend;
-// see Extras.EditHeader. Use it in a Request or Subrequest phase that lets another server judge the request.
-// Authorization, Cookie and the fields that report the client's address, scheme and host are left unchanged, because
-// that server must judge the client and not the proxy. Any error comes from one of those filters.
+// see Extras.EditHeader. Any error comes from one of those filters.
+//
+// Use it in a Request or Subrequest phase that lets another server judge the request. That server must judge the client
+// and not the proxy, so some fields are left unchanged: Authorization, Cookie and the fields that report the client's
+// address, scheme and host.
 func (s *Session) EditedHeader() (l7.Header, error) {
 	if s.proxy == nil {
 		return slices.Clone(s.Request.Header), nil

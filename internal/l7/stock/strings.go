@@ -59,8 +59,8 @@ func WithOwnStrings(f l7.Filter) l7.Filter {
 	return out
 }
 
-// unshared copies a response before other filters add fields for one client, because the original may be a global
-// variable in the filter.
+// unshared copies a response before other filters add fields for one client. The filter that returned the original may
+// keep it in a global variable and return it to every client.
 func unshared(res *l7.Response) *l7.Response {
 	if res == nil {
 		return nil

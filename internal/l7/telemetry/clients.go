@@ -25,8 +25,8 @@ type clientMinute struct {
 }
 
 // A ranking applies the Misra-Gries algorithm to each bucket. A client without an entry reduces the weight of the
-// lightest entry, and takes it over when that reaches 0. Heavy clients thus stay, while a flood of light ones only
-// replace each other.
+// bucket's lightest entry. When that weight reaches 0, the client takes the entry over. Heavy clients thus stay, while
+// the light clients in a flood only replace each other.
 type ranking [1 << bucketBits][4]clientEntry
 
 const bucketBits = 6
@@ -122,8 +122,8 @@ func (c *Clients) Report(now time.Time) stats.Clients {
 	return stats.SumClients(all)
 }
 
-// appendLoads appends the load of each client in the rankings. A client's entries in different rankings may have been
-// counting for different times, so it takes the largest counts.
+// appendLoads appends the load of each client in the rankings. A client may have entered the three rankings at
+// different times, so its entries can differ. The largest counts are used.
 func appendLoads(all []stats.ClientLoad, rankings *[3]ranking, bits4, bits6 int) []stats.ClientLoad {
 	greatest := map[uint64]clientCounts{}
 	for by := range rankings {

@@ -89,7 +89,8 @@ func (groups *failureGroups) groupOf(route *config.Route, r *stats.FailedRequest
 	return g
 }
 
-// leastNeeded returns the oldest group of the most frequent type. A scanner that gets a 404 on every route thus replaces only 404s.
+// leastNeeded returns the group to replace: the oldest group of the most frequent type. So a scanner that gets a 404 on
+// every route replaces only other 404s.
 func (groups failureGroups) leastNeeded() *failureGroup {
 	type tally struct {
 		of     stats.FailureType
@@ -127,8 +128,9 @@ func (g *failureGroup) indexOf(r *stats.FailedRequest) int {
 	return -1
 }
 
-// dropExample removes an example from the client that has the most, but never the newest one. It prefers to keep
-// requests that were repeated in the last minute, because a scanner tries each path only once.
+// dropExample removes an example from the client that has the most examples, but never the newest one. It prefers to
+// keep requests that were repeated in the last minute. Those are unlikely to come from a scanner, which tries each path
+// only once.
 func (g *failureGroup) dropExample() {
 	victim, highest := 0, 0
 	for i := range len(g.examples) - 1 {

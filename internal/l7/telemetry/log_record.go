@@ -260,8 +260,8 @@ func (l *AccessLog) writeFile(lines []byte) (lost int, err error) {
 // pipeBuf is the longest atomic write to a pipe: PIPE_BUF in pipe(7).
 const pipeBuf = 4 << 10
 
-// lengthOfLines returns the length of the complete lines that fit into pipeBuf, and of
-// one line at least.
+// lengthOfLines returns the total length of the leading lines that fit into pipeBuf. It always includes the first line,
+// even if that does not fit.
 func lengthOfLines(lines []byte) int {
 	if len(lines) <= pipeBuf {
 		return len(lines)
@@ -272,8 +272,8 @@ func lengthOfLines(lines []byte) int {
 	return pipeBuf + bytes.IndexByte(lines[pipeBuf:], '\n') + 1
 }
 
-// isPipe reports whether the writes of several processes to out can mix. All workers
-// write to the same stdout, and only regular files append each write as a whole.
+// isPipe reports whether writes to out from several processes can interleave. That matters because all workers write to
+// the same stdout. Only a regular file appends each write as a whole.
 func isPipe(out io.Writer) bool {
 	f, ok := out.(*os.File)
 	if !ok {
@@ -349,7 +349,7 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 		return dst
 	}
 	req, target := o.Session.Request, o.Session.Request.Target
-	req.Target = o.Redact.Text(&b.masked, target) // for {query} and {query.NAME}, whose texts have no "?"
+	req.Target = o.Redact.Text(&b.masked, target) // mask now, because the values of {query} and {query.NAME} have no "?"
 	start, separator := len(dst), `,"fields":{"`
 	for _, t := range o.Fields {
 		if text, _ := stock.Of(o.Session).Expand(t); text != "" { // no value is unsafe in a log

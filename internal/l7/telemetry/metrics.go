@@ -47,8 +47,8 @@ type series struct {
 	cached    [CacheResults]struct{ requests, bytes atomic.Uint64 }
 }
 
-// maxSeries limits the series of a thread. Further ones, after many reloads with new
-// pools, count as the pool "other".
+// maxSeries limits the number of series per thread. Many reloads with new pools can reach it. Further requests then
+// count under the pool "other".
 const maxSeries = 4096
 
 // eventKey identifies an event counter with one or two labels.
@@ -146,7 +146,7 @@ func (t *Tally) Event(name, label, value, label2, value2 string) {
 }
 
 // FilterEvent implements l7.Session.Count. It copies the names, because they may point into a request. A client may
-// have chosen them, so these counters have their own limit.
+// have chosen the names, so the number of these counters has its own limit.
 func (t *Tally) FilterEvent(filter, event string) {
 	key := [2]string{asLabel(filter), asLabel(event)}
 	t.mu.Lock()

@@ -13,10 +13,10 @@ type Backend struct {
 	FirstByteTimes Histogram // time to the response's head
 }
 
-// Batch holds one thread's counts for a few backends, so that its requests do not write to cache lines shared with
+// Batch holds one thread's counts for a few backends, so that the thread does not write to cache lines shared with
 // other threads. Its size does not depend on the number of backends. The first backend that needs a slot keeps it until
-// Reset, and other backends for that slot are counted directly. Only the owning thread may call its methods, except
-// Flush.
+// Reset. Other backends that map to the same slot are counted directly in their Backend. Any thread may call Flush, but
+// only the owning thread may call the other methods.
 type Batch struct {
 	owners [batchSlots]*Backend // the thread changes them under mu
 

@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Cause describes the request's outcome, without its route. failed is true for an error or a rejection. A client that
-// disconnects is neither, and nor is a 5xx that the configuration asks for, such as a maintenance page.
+// Cause describes the request's outcome, without its route. failed is true for an error or a rejection. It is false if
+// the client disconnects, or if the configuration asks for the 5xx, as with a maintenance page.
 func (o *Record) Cause() (c stats.Cause, failed bool) {
 	c = stats.Cause{Pool: o.Pool, Backend: o.Backend, Status: o.Status, GRPC: stats.ParseGRPCCode(o.GRPCStatus), Reason: o.Reason}
 	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied

@@ -9,9 +9,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// TimeEvery is the sampling interval: the phases of one request in 64 are timed, and count
-// 64 times. Reading the clock twice per phase would cost more than a filter that sets a
-// header.
+// TimeEvery is the sampling interval. The phases of one request in 64 are timed, and each sample is weighted by 64.
+// Timing every request would read the clock twice per phase, which costs more than a filter that sets a header.
 const TimeEvery = 64
 
 // Phase identifies a phase of a Filter.

@@ -15,7 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// anyHost names the series for the hosts that no route names.
+// anyHost is the name of the series for all hosts that appear in no route.
 const anyHost = "*"
 
 // Routed counts a request by its route, which may be nil, and by its host.
@@ -29,7 +29,7 @@ func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
 	t.hosts.countsOf(host.ID, host.Name).add(class, bucket, o.Latency)
 }
 
-// The table uses linear probing: a key is in one of the 16 (probes) slots that start at its hash.
+// The table uses linear probing. probes is how many slots, starting at a key's hash, may hold that key.
 const (
 	slotBits  = 11
 	slotCount = 1 << slotBits
@@ -39,8 +39,9 @@ const (
 // slots holds a thread's counts that Breakdowns.Collect has not taken yet, keyed by a pointer into the configuration.
 // Only keys with recent requests occupy a slot, so the memory does not depend on the number of routes.
 //
-// The loop alone fills a slot, and Collect alone frees it, so they need no lock. If Collect frees an idle slot between the
-// lookup and the count of a request, that request counts for the next key in the slot, which is usually the same one.
+// Only the loop fills a slot, and only Collect frees it, so they need no lock. There is one race: Collect may free an
+// idle slot after a request has looked it up but before the request is counted. That request then counts for the slot's
+// next key, which is usually the same key again.
 type slots[K any] struct {
 	all [slotCount]struct {
 		key    atomic.Pointer[K] // nil if the slot is free
@@ -55,8 +56,8 @@ type counts struct {
 	times   Histogram
 }
 
-// goldenRatio is 2^64 divided by the golden ratio, for multiplicative hashing (Knuth, TAOCP, section 6.4). No client chooses
-// the keys, and maphash would add 0.3 % to each request.
+// goldenRatio is 2^64 divided by the golden ratio, for multiplicative hashing (Knuth, TAOCP, section 6.4). This simple
+// hash is safe because clients do not choose the keys. Using maphash would add 0.3 % to the cost of each request.
 const goldenRatio = 0x9e3779b97f4a7c15
 
 // countsOf returns the counts of a key. It copies the name if the key gets a slot.

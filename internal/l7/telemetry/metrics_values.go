@@ -91,7 +91,8 @@ func (g Gauges) Add(name string, v float64) bool {
 	return true
 }
 
-// Samples returns the gauges. The label pid keeps the supervisor from adding up those of its workers.
+// Samples returns the gauges. Each has a pid label, so that the supervisor does not add up the gauges of different
+// workers.
 func (g Gauges) Samples() (out []stats.Sample) {
 	pid := strconv.Itoa(os.Getpid())
 	for _, name := range slices.Sorted(maps.Keys(g)) {

@@ -34,8 +34,8 @@ func NewRedactor(patterns []string) Redactor {
 	return Redactor{httpfield.NewGlobs(patterns)}
 }
 
-// Text returns a text without its secrets. If it has any, the result is appended to *memory, and is valid until that is
-// overwritten. A text without a query costs one search for "?".
+// Text returns text with its secrets masked. If there are any, the result is appended to *memory, and stays valid until
+// *memory is overwritten. A text without a query costs one search for "?".
 //
 // A query runs from a "?" to the end of its line. A parameter name also starts after separators that only some backends
 // accept, and after the escaped separators of a URL inside a value, as in next=%2Fa%3Ftoken%3D1. A secret ends only at

@@ -9,7 +9,7 @@ import (
 )
 
 // appendSpanName appends the span's name, and opens its attribute list with the method. Unknown methods are replaced,
-// because trace stores index both values and clients can invent any number of methods.
+// because trace stores index both the name and the method, and clients can invent any number of methods.
 func appendSpanName(dst []byte, method, pattern string) []byte {
 	name, original := method, ""
 	switch method {

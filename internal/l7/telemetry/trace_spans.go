@@ -31,7 +31,7 @@ const (
 	spanClient = '3'
 )
 
-// AppendServerSpan appends the span of a finished request for a host, with the failure e or nil.
+// AppendServerSpan appends the span of a finished request for a host. e is the request's error, or nil.
 func AppendServerSpan(dst []byte, span Span, host string, o *Record, e *l7.Error) []byte {
 	s, req, pattern := span.Session, span.Session.Request, ""
 	if r := stock.Of(s).Route; r != nil {
@@ -59,8 +59,8 @@ func AppendServerSpan(dst []byte, span Span, host string, o *Record, e *l7.Error
 	return appendSpanEnd(dst, o.Status, e, failed)
 }
 
-// AppendAttemptSpan appends the span of an attempt at b, with the failure e or nil. number counts from 1, and
-// status is 0 without a response.
+// AppendAttemptSpan appends the span of an attempt at backend b. number counts the attempts from 1. status is 0 if
+// there was no response, and e is the attempt's error, or nil.
 func AppendAttemptSpan(dst []byte, span Span, b *l7.Backend, number, status int, e *l7.Error) []byte {
 	dst = span.appendStart(dst, spanClient)
 	dst = appendSpanName(dst, span.Session.Request.Method, "")

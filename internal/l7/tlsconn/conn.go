@@ -18,9 +18,9 @@ import (
 // Conn is a transport that runs TLS on top of a loop.Conn.
 //
 // The handshake runs on its own goroutine and blocks on Wire's buffers. After handshakeDone everything runs on the
-// loop, and output is collected and encrypted at the end of each turn. The record layer (package tlsrecord) does the
-// encryption if it has taken over. Otherwise input from the socket goes into Wire, and crypto/tls reads it until it
-// would block.
+// loop, and output is collected and encrypted at the end of each turn. If the record layer (package tlsrecord) has
+// taken over, it encrypts and decrypts. Otherwise input from the socket goes into Wire, and crypto/tls reads from there
+// until no input is left.
 type Conn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
@@ -92,7 +92,8 @@ func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, take
 	return c
 }
 
-// capturing gives each client a copy of its configuration that reports the session keys to its Wire's Capture.
+// capturing is a tls.Config that gives each client its own copy of the real configuration. The copy reports the session
+// keys to the Capture of that client's Wire.
 var capturing = &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	w := hello.Conn.(*Wire)
 	if w.config.GetConfigForClient == nil {
@@ -200,8 +201,8 @@ func (c *Conn) RunLater() {
 	c.notifyIdle()
 }
 
-// idleUser is a user that offers its idle connection to other threads. TransportIdle tells it that this thread has
-// nothing left to do for the connection, and is the last call for that connection in a turn.
+// idleUser is a user that offers its idle connection to other threads. TransportIdle tells the user that this thread
+// has nothing left to do for the connection. No other call for that connection follows in the same turn.
 type idleUser interface{ TransportIdle() }
 
 func (c *Conn) notifyIdle() {
@@ -317,10 +318,10 @@ func (c *Conn) SetUser(u loop.User) {
 	}
 }
 
-// Write collects small pieces, which are encrypted as one record at the end of the turn. If
-// the buffered output reaches the size of a record, Write encrypts it at once. Otherwise a
-// caller could stop because of Buffered and wait for a call of Writable that never comes:
-// the socket calls it only after output that the socket itself has buffered.
+// Write collects small pieces, which are encrypted as one record at the end of the turn. If the collected output
+// reaches the size of a record, Write encrypts it at once. That hands the output to the socket, which calls Writable
+// only for output that it has buffered itself. If large output stayed here, a caller could pause because of Buffered
+// and never get Writable.
 func (c *Conn) Write(p []byte) {
 	switch {
 	case c.state == tlsRenegotiating:
@@ -432,8 +433,8 @@ func (c *Conn) Resume() {
 	}
 }
 
-// resumeRaw resumes reading from the socket unless the user has paused it. It does nothing after Close, when raw may
-// already be another connection.
+// resumeRaw resumes reading from the socket unless the user has paused it. It does nothing after Close, because raw may
+// by then have been reused for another connection.
 func (c *Conn) resumeRaw() {
 	if !c.paused && c.state != tlsClosed {
 		c.raw.Resume()

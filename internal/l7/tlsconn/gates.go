@@ -25,10 +25,10 @@ type Gates struct {
 }
 
 const (
-	// MaxWaitingHandshakes is how many new clients may wait at a gate. Beyond that, the client with the most waiting
-	// handshakes loses one.
+	// MaxWaitingHandshakes is how many new clients may wait at a gate. Beyond that, one handshake is rejected, from the
+	// client that has the most waiting.
 	MaxWaitingHandshakes = 1024
-	// maxGateWait is how long they may wait.
+	// maxGateWait is how long a new client may wait at a gate.
 	maxGateWait = 3 * time.Second
 )
 
@@ -47,9 +47,9 @@ func NewGates(threads int) *Gates {
 // These are ClientHello extension types (RFC 5077, section 3.2; RFC 8446, section 4.2.11).
 const sessionTicket, preSharedKey = 35, 41
 
-// MayResume reports whether a handshake might resume a session, and so need no signature. With TLS 1.2, crypto/tls does
-// not show whether the extension holds a ticket. That matters little, because TLS 1.2 does little work before its
-// signature.
+// MayResume reports whether a handshake might resume a session, and so need no signature. With TLS 1.2 the answer can
+// be a false positive, because crypto/tls does not show whether the session ticket extension holds a ticket. That
+// matters little, because TLS 1.2 does little work before its signature.
 func MayResume(hello *tls.ClientHelloInfo) bool {
 	if slices.Contains(hello.SupportedVersions, tls.VersionTLS13) {
 		return slices.Contains(hello.Extensions, preSharedKey)

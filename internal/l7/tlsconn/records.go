@@ -37,8 +37,8 @@ func (c *Conn) takeOver(s tls.ConnectionState) {
 	}
 }
 
-// HasRecordLayer reports whether the record layer has taken the connection over. If it is false after the handshake, the
-// connection can never move.
+// HasRecordLayer reports whether the record layer has taken the connection over. If it has not by the end of the
+// handshake, the connection can never move to another process.
 func (c *Conn) HasRecordLayer() bool { return c.layer != nil }
 
 // Fallback returns why the connection stays with crypto/tls after its handshake, or "".
@@ -49,7 +49,8 @@ func (c *Conn) Fallback() string {
 	return string(c.Wire.fallback)
 }
 
-// openRecords delivers the data of the stored input and then of p, and stores what is left. It does not change p.
+// openRecords decrypts and delivers the stored input and then p. It stores whatever it could not deliver, and does not
+// change p.
 func (c *Conn) openRecords(p []byte) {
 	if c.readErr != nil {
 		p = nil // ignore anything after close_notify
@@ -76,7 +77,8 @@ func (c *Conn) openRecords(p []byte) {
 	c.notifyIdle()
 }
 
-// completeInput moves bytes from p to the stored input until that ends with a whole record, and returns the rest of p.
+// completeInput moves bytes from p to the stored input until the stored input ends with a whole record. It returns the
+// rest of p.
 func (c *Conn) completeInput(p []byte) []byte {
 	if tlsrecord.Missing(c.input[c.inputAt:]) == 0 { // whole records have been waiting since a pause
 		c.storeInput(p)
@@ -109,9 +111,9 @@ func (c *Conn) dropInput() {
 	}
 }
 
-// deliver decrypts the whole records in the stored input and in p, and passes their data to the user until it pauses.
-// It returns the rest of p. The user gets the data of many records at once, so that it can forward them with one write.
-// No plaintext is ever stored.
+// deliver decrypts the whole records in the stored input and in p, and passes their data to the user until the user
+// pauses. It returns the rest of p. The user gets the data of many records at once, so that one write can forward it
+// all. No plaintext is ever stored.
 func (c *Conn) deliver(p []byte) []byte {
 	for last := 0; !c.paused && c.state == tlsOpen; {
 		left := len(c.input[c.inputAt:]) + len(p)
@@ -162,8 +164,8 @@ func (c *Conn) decrypt(data, p []byte) (_, rest []byte, err error) {
 		case len(opened) > 0 && c.conn != nil:
 			c.conn, c.Wire = nil, nil
 		case c.conn != nil:
-			// Only crypto/tls can store a backend's session tickets. So until the first data arrives, it also reads a
-			// copy of each record.
+			// Only crypto/tls can store a backend's session tickets. So crypto/tls also reads a copy of each record,
+			// until the first application data arrives.
 			c.Wire.borrow(p[:size])
 			_, _ = c.conn.Read(data[:1]) // if it rejects a ticket, that ticket is simply not stored
 			c.Wire.borrow(nil)
@@ -192,8 +194,8 @@ func (c *Conn) sealRecords(p []byte, mutable bool) {
 	}
 }
 
-// beginOutput reports whether a record may be sent. It first sends any withheld ticket, which has the preceding
-// sequence number.
+// beginOutput reports whether a record may be sent. It first sends any withheld ticket, because the ticket's sequence
+// number comes before the next record's.
 func (c *Conn) beginOutput() bool {
 	if c.closeSent || c.failed {
 		return false
@@ -226,8 +228,8 @@ func (c *Conn) sealCloseNotify() {
 	c.closeSent = true
 }
 
-// Expanded key schedules would make up half of an idle connection's memory, so a timer drops them. It runs only while
-// they exist.
+// Expanded key schedules would make up half of an idle connection's memory, so a timer drops them. The timer runs only
+// while there are schedules to drop.
 const (
 	// firstShrink is how long after the handshake the key schedules are first dropped, even if they are in use. Many
 	// connections go silent after one request, and a wave of them should not grow the heap.
@@ -237,8 +239,8 @@ const (
 	shrinkEvery = 2 * time.Second
 )
 
-// useKeys must be called before each record. It starts the shrink timer, except on a connection that other threads may
-// take, because the timer would belong to this loop.
+// useKeys must be called before each record. It starts the shrink timer. A connection that other threads may take gets
+// no timer, because a timer is tied to this loop.
 func (c *Conn) useKeys() {
 	c.keysUsed = true
 	if !c.shrinker.Armed() && c.idleUser == nil {

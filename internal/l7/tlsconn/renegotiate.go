@@ -6,7 +6,7 @@ package tlsconn
 // when a handshake record arrives, a goroutine reads from the connection until the
 // backend's Finished message has arrived. Writes wait for that.
 
-// recordScanner finds the boundaries and types of TLS 1.2 records, which are not encrypted.
+// recordScanner finds the boundaries and types of TLS 1.2 records from their headers, which are not encrypted.
 type recordScanner struct {
 	head        [5]byte
 	headerBytes int // how many bytes of head have arrived

@@ -28,8 +28,9 @@ func sessionOf(s tls.ConnectionState) session {
 	return d
 }
 
-// blankState is a state whose ExportKeyingMaterial returns an error, as it does on any connection that permits
-// renegotiation. On the zero value, that method would panic.
+// blankState is an empty tls.ConnectionState whose ExportKeyingMaterial returns an error. On the zero value, that
+// method would panic. The state comes from a connection that permits renegotiation, because crypto/tls returns the
+// error for those.
 var blankState = tls.Client(nil, &tls.Config{Renegotiation: tls.RenegotiateOnceAsClient}).ConnectionState()
 
 func (d *session) state() tls.ConnectionState {

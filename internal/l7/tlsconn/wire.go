@@ -30,8 +30,8 @@ type Wire struct {
 	capture  *tlsrecord.Capture // nil after the handshake, and if the record layer is off
 	config   *tls.Config        // the configuration passed to Accept; see capturing
 	fallback tlsrecord.Fallback
-	// muted is set once the record layer has taken over. Writes are then dropped, because they would repeat one of its
-	// nonces.
+	// muted is set once the record layer has taken over. Writes by crypto/tls are then dropped, because they would
+	// reuse a nonce of the record layer.
 	muted bool
 
 	lastRead   [alertLength]byte // the last bytes that the handshake read; see trueCause
@@ -56,7 +56,8 @@ type Wire struct {
 // maxHandshakeInput bounds the input that waits for the handshake.
 const maxHandshakeInput = 64 << 10
 
-// errWouldBlock is a temporary net.Error, so crypto/tls does not store it.
+// errWouldBlock means that no input is available. It is a temporary net.Error, so crypto/tls does not mark the
+// connection as failed.
 var errWouldBlock error = wouldBlock{}
 
 type wouldBlock struct{}
@@ -260,7 +261,7 @@ const (
 	shortFinished, longFinished = 53, 69
 )
 
-// withholdTicket removes the session ticket from a server's handshake records and stores it, and returns the other
+// withholdTicket removes the session ticket from a server's handshake records and stores it. It returns the other
 // records. The ticket is the last record, and either follows Finished or is written on its own.
 func (w *Wire) withholdTicket(p []byte) []byte {
 	for at, mayFollow := 0, true; at+recordPrefix <= len(p); {
