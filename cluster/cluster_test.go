@@ -48,7 +48,7 @@ type network struct {
 	t    *testing.T
 	keys []Key
 	name string
-	dir  string // of the nodes' identities
+	dir  string // holds the nodes' identity files
 	pace timing
 
 	mu    sync.Mutex

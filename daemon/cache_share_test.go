@@ -32,11 +32,11 @@ type cacheCluster struct {
 	nodes   []*site
 	backend *httptest.Server
 	fetches atomic.Int64
-	size    int    // of an object
+	size    int    // object size in bytes
 	memory  int    // MiB per node; 0: 32
 	disk    string // more keys of the section cache; %s is the directory of the node
-	filters string // of the route; "": cache
-	target  string // of the route; "": the pool app
+	filters string // the route's filters; "" means cache
+	target  string // the route's target; "" means the pool app
 	pools   string // more pools, each after a comma
 }
 

@@ -154,7 +154,7 @@ func (s *site) awaitPoints(page string, n int) {
 type firstView struct {
 	Numbers                 map[string]string
 	Hosts, Routes, Backends string
-	Times, Rates            []float64 // of the graph of requests; 0 in a gap
+	Times, Rates            []float64 // the points of the request graph; 0 in a gap
 	Drawn                   bool      // the graph has a line
 }
 

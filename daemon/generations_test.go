@@ -27,10 +27,10 @@ var lives = flag.Int("lives", 12, "how many generations of workers follow each o
 
 // remains is all that a generation could leave behind.
 type remains struct {
-	entries   map[string]int // of pinned maps
+	entries   map[string]int // number of entries in each pinned map
 	pins      []string
 	processes []string       // sorted names
-	files     int            // of the supervisor
+	files     int            // number of files that the supervisor has open
 	run       map[string]int // files of run_dir, without the numbers in their names
 	routes    int            // in the node's namespace
 }

@@ -44,10 +44,10 @@ func (s *site) secureHTTP3() {
 type clientH3 struct {
 	transport *http3.Transport
 	dials     atomic.Int64
-	requests  atomic.Int64 // of loadH3, that have ended
+	requests  atomic.Int64 // counts the requests that loadH3 has finished
 
 	mu     sync.Mutex
-	socket *quictest.Socket // of the last connection
+	socket *quictest.Socket // the latest connection's socket
 }
 
 func (s *site) newClientH3() *clientH3 {

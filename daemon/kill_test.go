@@ -31,7 +31,7 @@ type ledger struct {
 	drained  bool     // the backend, as was acknowledged
 	keys     []string // the cluster's, the one that signs first, as was acknowledged
 	older    string   // the key that the rotation under way takes away
-	steps    int      // of rotations, acknowledged
+	steps    int      // counts the acknowledged steps of key rotations
 
 	// A change in progress: after a kill, it may or may not be applied.
 	nextDocument int

@@ -350,7 +350,7 @@ type load struct {
 	stop         chan struct{}
 	clients      sync.WaitGroup
 	sent, failed atomic.Int64
-	refused      atomic.Int64 // of failed: not even connected
+	refused      atomic.Int64 // the failed requests that could not even connect
 	mu           sync.Mutex
 	first        error
 }

@@ -31,9 +31,9 @@ type field struct {
 	client, router *l4test.Namespace
 	edge           *l4test.Namespace
 	backends       []*l4test.Namespace
-	sockets        map[string][]net.PacketConn // of the UDP servers, by the name of their host
+	sockets        map[string][]net.PacketConn // the UDP servers' sockets, by host name
 	space          string                      // the name of the node's
-	supervisor     *os.Process                 // of the last launchEdge
+	supervisor     *os.Process                 // the process that launchEdge started last
 }
 
 // fieldService is a service of the field with its forwarding mode and backends.

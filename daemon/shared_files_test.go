@@ -135,7 +135,7 @@ func TestAllNodesServeTheFilesAndBlocksOfTheSharedConfiguration(t *testing.T) {
 	// No node has the files on its disk after they are shared.
 	one.ctl(0, "config", "adopt")
 	checkout := t.TempDir()
-	if err := os.CopyFS(checkout, os.DirFS(s.live)); err != nil { // of the links
+	if err := os.CopyFS(checkout, os.DirFS(s.live)); err != nil { // copies the links
 		t.Fatal(err)
 	}
 	s.renew("second.example")

@@ -155,7 +155,7 @@ func TestUnansweredHeartbeatsAreRepeated(t *testing.T) {
 		sentence string
 		lost     int    // repetitions before the reply
 		late     uint32 // requests since the one that the reply belongs to
-		age      uint32 // of the event loops, in ms
+		age      uint32 // the age that the reply reports for the event loops, in ms
 		serving  bool
 	}{
 		{"a prompt reply", 0, 0, 250, true},

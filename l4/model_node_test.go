@@ -28,7 +28,7 @@ type modelNode struct {
 	do     chan func()
 
 	alive   bool
-	side    int              // of a partition
+	side    int              // which side of a partition the node is on
 	known   []steering.Epoch // newest first
 	sockets map[*modelFlow]int
 

@@ -10,7 +10,7 @@ import (
 // A modelQUIC is a QUIC connection. Each of its packets has another port and ID.
 type modelQUIC struct {
 	owner *modelNode
-	boot  steering.BootID // of the owner, when it accepted the connection
+	boot  steering.BootID // the owner's boot ID when it accepted the connection
 }
 
 // openQUIC starts a connection, which the owner of its row must get.

@@ -149,7 +149,7 @@ func TestOnlyAFlowWithOneExchangeAtPort53GivesUpItsPort(t *testing.T) {
 	x := bytes.Repeat([]byte("x"), 20)
 	r := newNATRig(t, resolver4)
 	for _, k := range []struct {
-		packets string // of the client and of the backend
+		packets string // one letter per packet: c from the client, b from the backend
 		idle    time.Duration
 		keeps   bool
 	}{

@@ -35,7 +35,7 @@ type site struct {
 	client *l4test.Namespace
 	router *l4test.Namespace
 	nodes  []*node
-	mtu    int // of the nodes' interfaces
+	mtu    int // applies to the nodes' interfaces
 }
 
 type node struct {

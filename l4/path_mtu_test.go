@@ -46,7 +46,7 @@ func TestICMPAboutATunnelLowersThePathMTU(t *testing.T) {
 		sentence string
 		steering steering.Steering
 		self     steering.Member
-		overhead int // of the longest list of hops
+		overhead int // bytes that the tunnel adds with the longest list of hops
 		quoted   int // by routers, as long as an ICMP message may be
 		least    int
 	}{

@@ -210,7 +210,7 @@ func zero(m *ebpf.Map) error {
 	}
 	// Map.BatchUpdate would marshal each value, which takes longer than most tests.
 	zeros := make([]uint64, values*int((m.ValueSize()+7)/8))
-	batch := struct { // of union bpf_attr
+	batch := struct { // the batch member of union bpf_attr
 		_, _         uint64
 		keys, values unsafe.Pointer
 		count, fd    uint32

@@ -4,9 +4,9 @@ package main
 const (
 	write = 'w' // atomic
 	read  = 'r' // atomic
-	lock  = 'l' // of a mutex or channel
+	lock  = 'l' // locking a mutex or channel
 	wait  = 'c' // the mutex was locked
-	wake  = 'u' // of another goroutine or event loop
+	wake  = 'u' // waking another goroutine or event loop
 )
 
 var kinds = []byte{write, read, lock, wait, wake}
@@ -18,7 +18,7 @@ type access struct {
 	Line, Thread, Site string
 	Kind               byte
 	Count              int
-	Periodic           bool // of a task that runs on a timer, so its number depends on the time and not on requests
+	Periodic           bool // made by a task that runs on a timer, so Count depends on the time and not on requests
 }
 
 type site struct {

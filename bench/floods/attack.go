@@ -184,7 +184,7 @@ func (a *attack) floodFor(o options, r *rig.Running, ends *ends, sent *atomic.In
 }
 
 const (
-	mostFrames = 200_000 // of one connection
+	mostFrames = 200_000 // limit on the frames sent on one connection
 	fairFrames = 10_000  // after which a proxy should end the connection
 	reconnect  = 50 * time.Millisecond
 	patience   = 5 * time.Second

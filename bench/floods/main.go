@@ -27,7 +27,7 @@ import (
 // options bound an attack in time and count.
 type options struct {
 	attackers   int           // connections at once that send frames
-	length      time.Duration // of a flood
+	length      time.Duration // how long a flood lasts
 	connections int           // slow connections at once
 	hold        time.Duration // timeout of a slow connection
 }

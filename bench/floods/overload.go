@@ -17,7 +17,7 @@ const (
 	takes       = 200 * time.Millisecond                              // response time of the origin at /slow
 	long        = time.Second                                         // response time at /long
 	full        = 0.9 * limit * float64(time.Second) / float64(takes) // clients per second, 90 % of the capacity
-	length      = 3 * time.Second                                     // of a row
+	length      = 3 * time.Second                                     // how long each row is measured
 	earlier     = 8                                                   // clients that connect before the load
 	earlierPace = 50 * time.Millisecond                               // interval of their requests
 )

@@ -28,7 +28,7 @@ const (
 var faults = []fault{healthy, slow, pauses, fails, hangs}
 
 const (
-	workers    = 4 // of a backend; further requests wait
+	workers    = 4 // requests that a backend serves at once; further requests wait
 	warmUp     = 3 * time.Second
 	length     = 15 * time.Second
 	clientWait = 3 * time.Second

@@ -32,7 +32,7 @@ const (
 	former = uint64(bpf.Self) | 2<<16  // this node owns it, and a peer did before
 	second = uint64(2) | 3<<16         // a peer owns it, and another peer did before
 	third  = uint64(2) | 3<<16 | 1<<32 // and this node before that: the longest list
-	tag    = uint32(0x5eed5eed)        // of the tunnels
+	tag    = uint32(0x5eed5eed)        // the tag that tunnel packets carry
 	syn    = 0x02
 	ack    = 0x10
 	valid  = uint64(24 * time.Hour)

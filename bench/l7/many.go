@@ -25,7 +25,7 @@ func lbdWith(n int) string { return fmt.Sprintf("lbd, %d", n) }
 // kind is a criterion for routes in the syntax of each program. %d is the number of the route.
 type kind struct {
 	lbd         string // match
-	nginxServer string // of a server block for each route; empty: one for all
+	nginxServer string // directive for each route's own server block; if empty, all routes share one block
 	nginx       string // location
 	haproxy     string // converter of a map
 	key         string // in the map

@@ -31,7 +31,7 @@ const (
 // result describes the last 20 s of the event, except for Recovery and Failed.
 type result struct {
 	Regulars  float64       // the share of their requests that succeeded
-	P95       time.Duration // of those requests
+	P95       time.Duration // 95th percentile of the latency of the regulars' successful requests
 	Use       float64       // the share of the workers' time that went into responses that reached a client
 	PerSecond float64       // the number of those responses
 	Recovery  int           // the last second after the event in which over 5 requests of regulars failed or took over 1 s

@@ -43,7 +43,7 @@ type row struct {
 	visit     func(*visitor) (float64, error)
 	farOrigin bool // the link is between lbd and an HTTP/2 backend
 	onlyLBD   bool
-	keys      string                                         // of lbd
+	keys      string                                         // extra configuration keys for lbd
 	holds     func(own, older float64, peers []float64) bool // nil: no target; older is 0 without -against
 }
 

@@ -23,7 +23,7 @@ func (c *counter) Write(p []byte) (int, error) { c.Add(int64(len(p))); return le
 
 type origin struct {
 	uploaded counter
-	reports  chan url.Values // of the page
+	reports  chan url.Values // receives the query that the page sends to /report
 }
 
 // The page has 30 pictures of 120 kB. A script then loads a second one, which shows the main picture with a high priority.

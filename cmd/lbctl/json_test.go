@@ -117,7 +117,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		{"worker-drain", []string{"worker", "drain", "1.0", "--wait"}},
 		{"drain", []string{"worker", "undrain", "1.0"}},
 		{"backup", []string{"cluster", "backup", filepath.Join(t.TempDir(), "new"), "--passphrase-file", "-"}},
-		{"applied", []string{"cluster", "restore", "testdata/edge.backup", "--passphrase-file", "-"}}, // of the first format
+		{"applied", []string{"cluster", "restore", "testdata/edge.backup", "--passphrase-file", "-"}}, // a backup in the first format
 		{"certificates", []string{"cert", "explain", "blog.example"}},
 		{"canaries", []string{"canary", "list"}},
 		{"canary-command", []string{"canary", "pause", "next"}},
@@ -148,7 +148,7 @@ func TestJSONMatchesItsSchema(t *testing.T) {
 		for _, e := range admintest.Conforms(schema, schema, out.Bytes()) {
 			t.Errorf("%s: %s", name, e)
 		}
-		// of this host, of this build, another one each time
+		// The output of these commands depends on the host or the build, or differs on every run.
 		if !slices.Contains([]string{"findings", "version", "key", "password", "cache-warm", "backup"}, c.schema) {
 			compareOutput(t, name, out.Bytes())
 		}

@@ -31,7 +31,7 @@ type terminal struct {
 	screen *display
 	other  bool // the program's own screen shows
 	cursor bool
-	rest   string // of a sequence that is not whole yet
+	rest   string // the start of a sequence that is still incomplete
 }
 
 // display is rows of characters with their looks.

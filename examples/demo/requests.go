@@ -13,7 +13,7 @@ import (
 type lineWriter struct {
 	out    io.Writer
 	format func(line []byte) string
-	rest   []byte // of a line that is not whole yet
+	rest   []byte // the start of a line that is still incomplete
 }
 
 func (w *lineWriter) Write(p []byte) (int, error) {

@@ -12,7 +12,7 @@ func TestRoutesThatGetNoRequestAreNoted(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		settings string
-		routes   []string // of match and action
+		routes   []string // each holds a match and an action
 		hidden   []int    // routes that are noted, from 1
 	}{
 		{"behind a catch-all", "", []string{"pool: app", "match: { path: /admin/ }, pool: app", "pool: app"}, []int{2, 3}},

@@ -53,14 +53,14 @@ var elsewhere = []string{
 	// a fault of lbd: the supervisor sends what Config.Files lists
 	"file %q was not read",
 	"the document has more than %d YAML tokens",                              // TestLargeDocumentsEndSoon: half a million lines
-	"%s holds no valid keys: %v",                                             // of cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
+	"%s holds no valid keys: %v",                                             // about cluster.key_file: TestTheKeyFileIsCheckedWithItsPlace
 	"holds an encrypted key",                                                 // TestErrorsAboutPEMFilesNameTheCause
 	"has its chain in the wrong order",                                       // the same
 	"has %d bytes; respond sends at most %d, so serve its folder with files", // TestTheFileOfAResponseIsSharedAndBounded
 	"cannot include %s: %s",                                                  // TestErrorsNameTheIncludedFile
 	"all files together have more than %d routes",                            // the same
 	"backend %q has a host name, which a source cannot list",                 // TestAFileOfBackendsReadsAsAPoolDoes
-	// of a pool that discovers from a file (discover/file_test.go)
+	// errors of a pool that discovers its backends from a file (discover/file_test.go)
 	"the file lists nothing",
 	"a key or value has more than %d bytes",               // TestAListOfBackendsHasShortWordsAndLittleDepth
 	"the list has more than %d backends",                  // the same

@@ -168,7 +168,7 @@ func TestAHandlerSeesTheClientAndNotWhatItClaims(t *testing.T) {
 }
 
 func TestAHandlerSeesTheTLSOfAnHTTP2Client(t *testing.T) {
-	source := httptest.NewUnstartedServer(nil) // of a certificate, and of a client that trusts it
+	source := httptest.NewUnstartedServer(nil) // provides a certificate, and a client that trusts it
 	source.EnableHTTP2 = true
 	source.StartTLS()
 	defer source.Close()

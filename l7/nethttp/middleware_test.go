@@ -175,7 +175,7 @@ func TestRandomChainsOfMiddlewaresKeepBothBodies(t *testing.T) {
 				res, body := send(p.URL, bytes.NewReader(data))
 				equal(t, fmt.Sprintln(body == string(data), res.ContentLength, res.Header.Get("X-Length"), res.Header.Get("Etag")),
 					fmt.Sprintln(true, size, size, `"1"`))
-				_, body = send(p.URL, io.MultiReader(bytes.NewReader(data))) // of unknown length
+				_, body = send(p.URL, io.MultiReader(bytes.NewReader(data))) // MultiReader hides the length
 				equal(t, body == string(data), true)
 			}
 		})

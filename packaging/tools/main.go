@@ -35,7 +35,7 @@ var formats = map[string]func(r release, arch string) (string, error){
 type release struct {
 	version string
 	commit  string
-	time    time.Time // of the commit, and of all files in the packages
+	time    time.Time // the commit time, which all files in the packages get as well
 }
 
 func main() {

@@ -21,7 +21,7 @@ const oauth2Proxy = "github.com/oauth2-proxy/oauth2-proxy/v7@v7.15.6"
 type tools struct {
 	work     string // directory with the files of programs, their packages and oauth2-proxy
 	postgres string // directory of the server's programs
-	psql     string // of version 17, the first that can begin with the TLS handshake
+	psql     string // path to psql 17, the first version that can begin with the TLS handshake
 }
 
 // install downloads the missing programs into the user's cache directory.

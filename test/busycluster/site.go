@@ -74,8 +74,8 @@ type site struct {
 	supervisors, workers map[string]int // process IDs by node
 	cleanups             []func()
 	rejected             atomic.Int32 // percentage of the side pool's requests
-	edits                int          // of the configuration
-	outcome              outcome      // of the last fault
+	edits                int          // counts the changes to the configuration
+	outcome              outcome      // what the last fault caused
 }
 
 func (s *site) vip() string {

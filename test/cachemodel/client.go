@@ -24,7 +24,7 @@ type client struct {
 	*run
 	random   *rand.Rand
 	activity string // names the operation in reports
-	body     []byte // of the last response
+	body     []byte // the last response body, whose buffer is reused
 	decoder  decoder
 }
 

@@ -68,7 +68,7 @@ type quicLink struct {
 	address netip.AddrPort
 	mu      sync.Mutex
 	conn    *rig.QUICConn
-	alive   time.Time // of the last response on conn
+	alive   time.Time // when the last response arrived on conn
 }
 
 // goAways bounds the repetitions of a request that lbd has not processed.

@@ -220,7 +220,7 @@ func (c *client) readThroughSmallWindow() {
 // evictDuringDownload replaces the content of the memory while a client pauses in a body that no second
 // fetch can repeat.
 func (c *client) evictDuringDownload() {
-	const fillers = 40 // of 1 MiB
+	const fillers = 40 // objects of 1 MiB each
 	q, other := c.plain(pick(c.random, c.site.unrepeatable...)), c.fork()
 	c.post(q)
 	q.protocol = http2Narrow

@@ -48,7 +48,7 @@ type traits struct {
 const (
 	sliceSize = 256<<10 - 192 // cachestore.SliceSize
 	maxGrowth = 6
-	nonces    = 64 // of a dynamic resource, used in turn
+	nonces    = 64 // a dynamic resource uses this many nonces in turn
 )
 
 // A resource is a URL with its state in the model.

@@ -33,7 +33,7 @@ type drip struct {
 }
 
 type dripped struct {
-	due         time.Time // of the first byte
+	due         time.Time // when to send the first byte
 	fetches     int
 	first, last time.Time // when the first request got its first and its last byte
 }

@@ -21,8 +21,8 @@ import (
 
 // plan is the extent of a run.
 type plan struct {
-	rounds                             int // of the part cold
-	objects, requests, upgrades, kills int // of the part ratio
+	rounds                             int // for the part "cold"
+	objects, requests, upgrades, kills int // for the part "ratio"
 }
 
 var (

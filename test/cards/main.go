@@ -28,7 +28,7 @@ type setup struct {
 	name      string
 	card, mtu int
 	above     string // the arguments of ip link add for an interface above the card, which then has the address
-	mode      string // of XDP
+	mode      string // the expected XDP mode
 	checks    []check
 }
 

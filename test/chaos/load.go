@@ -28,7 +28,7 @@ type load struct {
 	work   sync.WaitGroup
 	kinds  []*tally
 	shared []*shared
-	host   *l4test.Namespace // of the clients; nil: that of this process
+	host   *l4test.Namespace // where the clients run; nil means this process's namespace
 
 	mu       sync.Mutex // guards the fields below
 	kills    []kill

@@ -12,7 +12,7 @@ import (
 const (
 	rushUpgrades = 100
 	rushTime     = 60 * time.Second
-	rushClients  = 32 // of each kind
+	rushClients  = 32 // clients per kind
 	rushConns    = 4  // connections of all HTTP/2 clients
 	measureTime  = 5 * time.Second
 )

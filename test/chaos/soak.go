@@ -39,7 +39,7 @@ const quarters = 4
 
 // Bounds of the failures that one event explains.
 const (
-	mostSickFailures  = 0.1                     // of the requests; without ejection, a sixth to a third would fail
+	mostSickFailures  = 0.1                     // share of requests; without ejection, a sixth to a third would fail
 	mostLostDatagrams = 2 * 2 * datagramClients // two of each client
 )
 

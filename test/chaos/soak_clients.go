@@ -19,7 +19,7 @@ import (
 
 const (
 	soakPace        = 400 * time.Millisecond
-	datagramClients = 6 // of each service
+	datagramClients = 6 // clients per UDP service
 	datagramTimeout = 5 * time.Second
 	objects         = 500 // on the cached route
 

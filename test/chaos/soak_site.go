@@ -27,8 +27,8 @@ const (
 	visitor       = "10.9.0.2"
 	soakStartTime = 2 * time.Minute
 
-	portTCP, portNAT, portDSR = 7000, 7001, 7002 // of the VIP; backends echo on the last one
-	portCalm, portFaulty      = 8080, 8081       // of the backends
+	portTCP, portNAT, portDSR = 7000, 7001, 7002 // ports on the VIP; backends echo on the last one
+	portCalm, portFaulty      = 8080, 8081       // ports on the backends
 )
 
 // soakSite is a LAN with three nodes, three backends, and a router that leads to the visitor and runs the CA.
@@ -38,7 +38,7 @@ type soakSite struct {
 	visitor  *l4test.Namespace
 	nodes    []*node // the last one answers ARP for the VIP while it lives
 	backends []*backend
-	quarter  time.Duration // of the soak; also the lifetime of a certificate
+	quarter  time.Duration // a quarter of the soak's duration; also the lifetime of a certificate
 	changes  int
 }
 
@@ -237,7 +237,7 @@ type backend struct {
 	address      string
 	weight       int
 	calm, faulty *http.Server
-	sickness     atomic.Value // of faulty: one of sicknesses, or ""
+	sickness     atomic.Value // how faulty misbehaves: one of sicknesses, or ""
 }
 
 const (

@@ -16,7 +16,7 @@ import (
 type fault struct {
 	name    string
 	plant   func(context.Context) error // its traffic ends with the context
-	command string                      // of lbctl
+	command string                      // the lbctl command that should reveal the cause
 	cause   string                      // a regular expression for a line of its output
 }
 

@@ -34,7 +34,7 @@ type site struct {
 	visitor, servers *l4test.Namespace
 	backends         [5]*http.Server
 	disk             string                        // mount point; "": none
-	version          int                           // of the last deploy
+	version          int                           // the version that was deployed last
 	mistakes         []string                      // pairs of a text in the file of the involved node, and its replacement
 	broken           sync.Map                      // the paths at which the application has a bad release
 	stopVisits       map[string]context.CancelFunc // by the URL of a site in the incidents

@@ -45,7 +45,7 @@ type load struct {
 	lost map[string]int // connections without a response, by the node that served them
 	log  []byte         // a line for each lost connection
 	used int            // connections that got a response
-	last time.Time      // of the last response
+	last time.Time      // when the last response arrived
 	gap  time.Duration  // the longest time without a response
 }
 

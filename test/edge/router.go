@@ -28,7 +28,7 @@ const (
 type router struct {
 	*l4test.Namespace
 	name     string
-	protocol string // of its routes in the kernel
+	protocol string // the protocol that marks its routes in the kernel
 }
 
 // routerPrograms start a router with the configuration files in a directory.

@@ -27,7 +27,7 @@ type client struct {
 	mu          sync.Mutex // guards the fields below
 	failed      int
 	first, last time.Time // starts of failed connections
-	cause       error     // of the first one
+	cause       error     // why the first failed connection failed
 }
 
 func startClient(in *l4test.Namespace) *client {

@@ -48,7 +48,7 @@ pools:
 // site has three nodes in three networks.
 type site struct {
 	*lan.LAN
-	pool    string // of the listener
+	pool    string // the listener's pool
 	client  *l4test.Namespace
 	nodes   map[string]*l4test.Namespace
 	foreign link.Link // an XDP program of other software

@@ -36,7 +36,7 @@ type holder struct {
 type observations struct {
 	exchanges  int    // requests or connections at the origin
 	reconnects int    // changes of the client's port
-	port       string // of the client, if the proxy reports it
+	port       string // the client's port, if the proxy reports it
 	from       string // the proxy's end of the backend connection
 	in, out    int64  // bytes that the origin has received and sent
 	cut        error

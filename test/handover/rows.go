@@ -31,7 +31,7 @@ type client func(h *holder, in io.Reader, out io.Writer) error
 const (
 	verbRequests  = "requests" // one request or unary call per message
 	verbWebSocket = "websocket"
-	verbStream    = "stream" // of gRPC, in both directions
+	verbStream    = "stream" // a bidirectional gRPC stream
 	verbBytes     = "bytes"  // without HTTP
 	verbDownload  = "download"
 	verbUpload    = "upload"

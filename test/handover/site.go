@@ -30,7 +30,7 @@ const (
 // A site is a running proxy with its origins.
 type site struct {
 	options
-	dir       string // of certificates and logs
+	dir       string // holds certificates and logs
 	authority *certtest.Authority
 	client    certtest.Pair
 	listeners map[string]string // addresses by name

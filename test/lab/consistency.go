@@ -71,7 +71,7 @@ type row struct {
 	name               string
 	lived, livedLost   int // connections from before, of owners that live
 	opened, openedLost int // in the event
-	dead, deadLost     int // of an owner that died
+	dead, deadLost     int // connections whose owner died
 	failures           []failure
 	slowest            ms
 	notes              []string

@@ -28,7 +28,7 @@ type settings struct {
 	Echo                                    bool   // a TCP proxy beside the HTTP one
 	LongDrain                               bool   // drain.timeout is 10m instead of its default
 	NAT                                     bool   // NAT services with its pool
-	Certificate                             string // of a listener with HTTP/3: its files without their extension; "": none
+	Certificate                             string // an HTTP/3 listener's certificate files, without their extension; "" means none
 }
 
 //go:embed lbd.yaml.tmpl

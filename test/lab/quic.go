@@ -19,7 +19,7 @@ import (
 
 const (
 	quicClients = 60
-	quicTimeout = patience         // of a handshake or a response
+	quicTimeout = patience         // time limit for a handshake or a response
 	quicStep    = 2 * time.Second  // between the changes of a row
 	resetTime   = 55 * time.Second // clients double their pauses, so resets arrive after 17 to 38 s; the idle timeout is 60 s
 )

@@ -37,7 +37,7 @@ func landed(vip netip.AddrPort, workers []int) (landing, error) {
 			return l, err
 		}
 	}
-	table, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/tcp", workers[0])) // of its namespace
+	table, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/tcp", workers[0])) // the sockets in the worker's namespace
 	if err != nil {
 		return l, fmt.Errorf("read sockets: %w", err)
 	}

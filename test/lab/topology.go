@@ -19,7 +19,7 @@ type topology struct {
 	MTU      int            `yaml:"mtu"`
 	Machines []machine      `yaml:"machines"`
 
-	kind lan.Hosts // of the nodes
+	kind lan.Hosts // the kind of hosts that the nodes run on
 }
 
 type machine struct {

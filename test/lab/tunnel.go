@@ -22,7 +22,7 @@ import (
 
 const (
 	beat      = 2 * time.Second // between two messages of a tunnel
-	slowLines = 10              // of a slow response, one a second
+	slowLines = 10              // lines in a slow response, sent one per second
 )
 
 // echoOf returns the address of a machine's echo service.

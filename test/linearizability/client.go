@@ -15,7 +15,7 @@ import (
 
 const (
 	usualBackends = 16                     // clients remove more often than they add above this number
-	readEvery     = time.Second            // of the client that only reads
+	readEvery     = time.Second            // interval for the client that only reads
 	afterFailure  = 250 * time.Millisecond // pause of a client
 )
 
@@ -36,8 +36,8 @@ type client struct {
 	node    *host
 	history *history
 
-	backends   []string // of its last read, without firstBackend and those that it has removed
-	generation string   // of its last read, such as 42@n1
+	backends   []string // the backends last read, without firstBackend and those that this client has removed
+	generation string   // the generation last read, such as 42@n1
 }
 
 func (c *client) run(ctx context.Context) {

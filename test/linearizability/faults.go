@@ -18,7 +18,7 @@ import (
 
 const (
 	shortestFault, longestFault = time.Second, 16 * time.Second // elections and timeouts take 2 to 10 s
-	maxFaults                   = 60                            // of a run, which takes about 20 s for each
+	maxFaults                   = 60                            // per run; each fault takes about 20 s
 	writesBetween               = 20                            // acknowledged after each fault, at least
 )
 

@@ -18,9 +18,9 @@ import (
 
 const (
 	between   = 10 * time.Millisecond // two requests of a client
-	timeLimit = 10 * time.Second      // of a request, and of a piece of a stream
+	timeLimit = 10 * time.Second      // applies to each request, and to each piece of a stream
 	reuses    = 1100                  // requests on a kept connection; more than nginx permits
-	pieces    = 50                    // of a download, in 5 s
+	pieces    = 50                    // a download sends this many pieces in 5 s
 	piece     = "piece\n"
 )
 

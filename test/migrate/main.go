@@ -37,7 +37,7 @@ var migrations = []struct {
 
 // proxy is a program that lbd replaces.
 type proxy struct {
-	name, title string // of its unit; in headings
+	name, title string // its systemd unit, and its name in headings
 	page, file  string // where its example is, and where it is installed
 }
 

@@ -96,7 +96,7 @@ func (s *site) measure(direction string, targets []target, steps func(*load)) {
 type host struct {
 	*l4test.Namespace
 	site *site
-	pid  int // of a process in its namespaces
+	pid  int // a process that runs in the host's namespaces
 }
 
 const boot = `set -e; hostname "$1"; mkdir "$2"; mount -t tmpfs none "$2"; mkdir "$2/etc" "$2/work"

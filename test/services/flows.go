@@ -29,7 +29,7 @@ type flows struct {
 	event   string
 	excuses []*excuse
 	counts  map[string]*counts // by service
-	heard   []time.Time        // of each client
+	heard   []time.Time        // when each client's last successful exchange began
 }
 
 type counts struct{ opened, excused, byPaths, lost int }

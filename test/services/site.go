@@ -29,7 +29,7 @@ const (
 type service struct {
 	name, network string
 	at            netip.AddrPort
-	keys          string // of its configuration; a listener has none
+	keys          string // extra configuration keys; empty for a listener
 }
 
 var (

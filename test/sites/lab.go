@@ -26,7 +26,7 @@ const (
 type site struct {
 	name      string
 	peer      proxy
-	tlsPorts  string    // of the backends that expect TLS
+	tlsPorts  string    // the backend ports that expect TLS
 	checkPort string    // at which each backend listens as well
 	failing   []string  // "BACKEND PATH" of the health checks that get a 503
 	fault     [2]string // a replacement in the file that the comparison must find

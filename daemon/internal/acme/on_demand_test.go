@@ -185,7 +185,7 @@ func TestOneClientCannotUseUpTheCertificatesOfAnHour(t *testing.T) {
 func TestOneClientGetsHalfOfAllCertificatesOnDemand(t *testing.T) {
 	greedy, d := netip.MustParseAddr("192.0.2.1"), &config.ACMEOnDemand{PerHour: 50}
 	const most = 1000
-	var all []*order // of earlier hours
+	var all []*order // orders placed in earlier hours
 	for checkOnDemandLimits(all, most, d, greedy, time.Now()) == nil {
 		all = append(all, &order{Requester: greedy})
 	}

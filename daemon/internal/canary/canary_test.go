@@ -142,7 +142,7 @@ func TestTheVerdictDependsOnTheStablePoolAndNotOnChance(t *testing.T) {
 	for name, c := range map[string]struct {
 		stable, canary pool
 		seconds        int
-		reason         string // of the rollback; "": the canary is promoted
+		reason         string // expected reason for the rollback; "" if the canary is promoted
 	}{
 		"equal":               {healthy, healthy, 300, ""},
 		"equally faulty":      {pool{0.05, 20 * ms, 0}, pool{0.05, 20 * ms, 0}, 600, ""},

@@ -402,7 +402,7 @@ func TestABackendIsSkippedIfAllWorkersEjectedItAndAnotherIsLeft(t *testing.T) {
 	third := lb.BackendID{Pool: "app", Address: "127.0.0.1:9003"}
 	for _, c := range []struct {
 		name          string
-		first, second int // of two workers ejected it
+		first, second int // how many of the two workers have ejected each backend
 		usable        int
 		whys          []string
 	}{

@@ -15,7 +15,7 @@ func TestADifferenceBetweenNodesIsAProblemWhenNoDeployMakesProgress(t *testing.T
 	var passed atomic.Int64
 	n := startWithoutQuorum(t, &passed)
 	for _, step := range []struct {
-		protect string // of the peer
+		protect string // what the peer reports for the protect section
 		after   time.Duration
 		want    string
 	}{

@@ -14,7 +14,7 @@ import (
 func TestThePurgeLogIsBoundedAndLeavesNoPurgeOut(t *testing.T) {
 	for name, text := range map[string]string{"by number": "x", "by size": strings.Repeat("x", maxPurgeBytes/100)} {
 		l := purgeLog{ID: "a"}
-		var seen purgeMark // of a node that executes every 50th state of the log
+		var seen purgeMark // the position of a node that executes every 50th state of the log
 		for i := range 3 * maxPurges {
 			mark := l.add(api.CachePurge{Tag: fmt.Sprint(text, i)})
 			if mark.Number != uint64(i+1) || len(l.Purges) > maxPurges || len(l.Purges)*len(text) > maxPurgeBytes {

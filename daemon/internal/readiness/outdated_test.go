@@ -9,7 +9,7 @@ import (
 
 func TestOutdatedMembersWithdrawWhileAnotherOneCanServe(t *testing.T) {
 	for _, c := range []struct {
-		faults []Check // of the members a, b and so on
+		faults []Check // one for each member: a, b and so on
 		out    string
 	}{
 		{[]Check{"", configCheck}, "b"},

@@ -84,7 +84,7 @@ func TestANodeThatAloneCompletesNoHandshakeWithdraws(t *testing.T) {
 			load     load
 			time     time.Duration
 			events   []string
-			problem  string // of a
+			problem  string // text expected in the problem of node a; "" if it has none
 		}{
 			{"no fault", load{clients: 1}, 10 * time.Second, nil, ""},
 			{"a common fault", load{clients: 1, broken: []string{"a", "b"}}, time.Minute, nil, "receives SYNs on this node"},

@@ -43,7 +43,7 @@ type model struct {
 	*site
 	words   []string
 	issued  int
-	numbers map[string]uint64 // of the revisions that the store has receipts for
+	numbers map[string]uint64 // revision number by word, for the revisions that the store has receipts for
 	late    []func() error    // commits that are still on their way
 }
 

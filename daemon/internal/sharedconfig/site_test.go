@@ -42,7 +42,7 @@ type member struct {
 	client   *clientv3.Client
 	stop     func()
 	dead     atomic.Bool
-	unaware  atomic.Bool // of the store
+	unaware  atomic.Bool // it does not know about the store
 	apart    atomic.Bool // it uses another store
 	refuses  atomic.Bool
 	lost     atomic.Bool  // the quorum, according to the status

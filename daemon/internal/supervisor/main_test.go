@@ -122,9 +122,9 @@ type echo struct {
 	files           atomic.Int64 // in bytes
 	hangs           atomic.Bool
 	dissents        atomic.Bool
-	drains          atomic.Bool // of its last state
+	drains          atomic.Bool // Draining in the last state received
 	clients, closed atomic.Int64
-	memory          atomic.Int64 // of a limit of 100
+	memory          atomic.Int64 // the memory use to report; the limit is 100
 	last            atomic.Pointer[stats.Handover]
 	open            sync.WaitGroup
 	drain           chan struct{}

@@ -60,7 +60,7 @@ func TestAReplacementHasTheStateBeforeItAccepts(t *testing.T) {
 		c.send("hello")
 		line, err := c.in.ReadBytes('\n')
 		if err != nil {
-			return false // of the worker that was killed
+			return false // the connection went to the worker that was killed
 		}
 		a := parseAnswer(t, line)
 		if !a.Drains {

@@ -79,7 +79,7 @@ func TestKilledProcessesLeaveNoWrongByte(t *testing.T) {
 	for i := range children {
 		children[i] = start(i)
 	}
-	const meanSize = 10_000 // of childSize, at least
+	const meanSize = 10_000 // a lower bound for the mean of childSize
 	usedEverything := func() bool { return shared.restored.Load() > 0 && shared.writes.Load()*meanSize > 2*MinSize }
 	kills := 0
 	for ; kills < *crashKills || !usedEverything() && kills < 20**crashKills; kills++ {

@@ -16,7 +16,7 @@ type model struct {
 	writers [2]*Writer
 	objects map[string]modelObject
 	clock   time.Time
-	number  int // of the run; part of the keys, because all runs share one memory
+	number  int // identifies the run; part of the keys, because all runs share one memory
 }
 
 type modelObject struct {

@@ -15,7 +15,7 @@ import (
 // asked for again, and sizes over two orders of magnitude.
 type trace struct {
 	random *rand.Rand
-	sums   []float64 // of the popularity by rank
+	sums   []float64 // cumulative popularity, indexed by rank
 	n      int
 }
 

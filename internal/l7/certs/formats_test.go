@@ -36,7 +36,7 @@ func writeTicket(t *testing.T) (text []byte) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := certtest.New("ca")
 		g := goldenTicket{CA: ca.PEM()}
-		head := slices.Concat([]byte{3, 4, 1, 0x13, 1}, make([]byte, 8), []byte{1, 42}, make([]byte, 3+2)) // of a server with TLS 1.3
+		head := slices.Concat([]byte{3, 4, 1, 0x13, 1}, make([]byte, 8), []byte{1, 42}, make([]byte, 3+2)) // a TLS 1.3 server session
 		session := golden.Must(sessionParts{head: head}.join([]*x509.Certificate{ca.Issue(time.Hour, "alice").TLS().Leaf}, nil))
 		g.Ticket = golden.Must(g.server(t).wrapSession(tls.ConnectionState{}, session))
 		text = golden.Must(json.Marshal(g))

@@ -17,7 +17,7 @@ func TestATicketWithoutChainsEndsWithAnyCertificateOfItsChain(t *testing.T) {
 			root := certtest.New("root")
 			issuer := root.Intermediate("issuer") // valid for a day
 			s := &Server{config: &tls.Config{ClientCAs: root.Pool()}, ticketConfig: new(tls.Config)}
-			head := slices.Concat([]byte{3, 4, 1, 0x13, 1}, make([]byte, 8), []byte{1, 42}, make([]byte, 3+2)) // of a server with TLS 1.3
+			head := slices.Concat([]byte{3, 4, 1, 0x13, 1}, make([]byte, 8), []byte{1, 42}, make([]byte, 3+2)) // a TLS 1.3 server session
 			session, err := sessionParts{head: head}.join([]*x509.Certificate{issuer.Issue(validity, "me").TLS().Leaf,
 				issuer.Certificate}, nil)
 			if err != nil {

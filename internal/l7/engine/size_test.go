@@ -18,7 +18,7 @@ func TestARequestReadsFewCacheLinesOfABackend(t *testing.T) {
 	)
 	for _, last := range []struct {
 		name         string
-		offset, want uintptr // of the last field that each request uses
+		offset, want uintptr // offset of the last field that every request uses, and its upper bound
 	}{
 		{"endpoint.key.sendsProxyHeader", unsafe.Offsetof(e.Key) + unsafe.Offsetof(e.Key.sendsProxyHeader), 3 * line},
 		{"the first 56 bytes of load.Stats", unsafe.Offsetof(l.Stats) + 55, 2 * line},

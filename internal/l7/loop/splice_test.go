@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forwarder passes the input of from to to. Its output buffer has no limit.
+// forwarder passes the input of one connection to another. Its output buffer has no limit.
 type forwarder struct {
-	*recorder // of from
+	*recorder // the connection that is read
 	to        *recorder
 	spliced   int
 }

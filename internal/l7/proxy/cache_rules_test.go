@@ -455,7 +455,7 @@ func TestTheKeyOfAResponse(t *testing.T) {
 		{"/a?b=1", "Cookie: currency=eur; x=2\r\n", "4"},
 		{"/a?b=1", "Cookie: currency=eur; currency=usd\r\n", "5"},
 		{"/a?utm_source=x;c=3&b=1", "", "6"},
-		{"/a?b=1", "X-Forwarded-Host: other.example\r\n", "1"}, // of a client that is not trusted
+		{"/a?b=1", "X-Forwarded-Host: other.example\r\n", "1"}, // sent by a client that is not trusted
 	} {
 		c.send("GET "+test.target+" HTTP/1.1\r\nHost: a.example\r\n"+test.fields+"\r\n").response().has(t, "x-number", test.number)
 	}

@@ -13,7 +13,7 @@ import (
 // so they have clients of their own, with one long request each.
 type reloads struct {
 	*shuttle
-	sockets  map[*lab][2]string // of the two addresses
+	sockets  map[*lab][2]string // each lab's listening sockets for the two addresses
 	backend  string
 	accepted chan *peer
 	roamers  []*roamer
@@ -22,7 +22,7 @@ type reloads struct {
 // roamer is a tunnel or a download on one of these addresses.
 type roamer struct {
 	client, backend *peer
-	head            string // of the response, until the backend has sent it
+	head            string // the response head, until the backend has sent it
 }
 
 const (

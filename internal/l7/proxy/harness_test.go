@@ -214,7 +214,7 @@ type peer struct {
 	t testing.TB
 	net.Conn
 	r            *bufio.Reader
-	number       int // of the connection at its origin, from 1
+	number       int // the origin numbers its connections from 1
 	requestCount int // for scripts
 }
 

@@ -14,8 +14,8 @@ import (
 // Value is a bare item of a structured field (RFC 9651 section 3.3).
 type Value struct {
 	Kind   Kind
-	Number int64  // of an integer or a date; 1 of the boolean ?1
-	Text   string // of a string without its escapes, of a token; other kinds as received
+	Number int64  // the value of an integer or a date; 1 for the boolean ?1
+	Text   string // an unescaped string or a token; other kinds appear as received
 }
 
 // Kind is the type of a Value.

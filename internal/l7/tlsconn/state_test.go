@@ -46,7 +46,7 @@ type end struct {
 
 	received []byte
 	ended    []error
-	calls    int  // of Received
+	calls    int  // counts the calls to Received
 	pauses   bool // after each call
 }
 

@@ -20,7 +20,7 @@ const datagramOverhead, segmentOverhead, connectionOverhead, segmentSize = 28, 5
 
 // Fabric connects ports. The zero value has a delay of 1 µs and no loss; set them before the first Plug.
 type Fabric struct {
-	Delay time.Duration // of a packet in one direction, up to twice this time
+	Delay time.Duration // a packet takes between Delay and twice Delay in one direction
 	Loss  float64       // share of the datagrams
 
 	mu    sync.Mutex // guards the fields below

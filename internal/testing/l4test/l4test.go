@@ -128,7 +128,7 @@ func (ns *Namespace) Sysctl(key, value string) error {
 // End is one side of a veth pair.
 type End struct {
 	In      *Namespace
-	Name    string // of the interface, for instance eth0
+	Name    string // interface name, for instance eth0
 	Address []netip.Prefix
 }
 

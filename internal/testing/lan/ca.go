@@ -26,7 +26,7 @@ import (
 // CAAddress is the address of host 100, on which the CA runs.
 const CAAddress = "10.88.0.100"
 
-const caTimeout = 90 * time.Second // of its start and of each request
+const caTimeout = 90 * time.Second // limits the CA's start and each request to it
 
 // CA is pebble, the test CA of Let's Encrypt, with its DNS server.
 type CA struct {

@@ -37,7 +37,7 @@ type LAN struct {
 	Network *l4test.Network
 	Bridge  *l4test.Namespace // its ports have the names of the hosts
 	Dir     string            // has the binaries, and a directory and a log for each node
-	Hosts   Hosts             // of the Nodes; set it before Join
+	Hosts   Hosts             // the kind of hosts that the Nodes run on; set it before Join
 
 	hosts map[string]*l4test.Namespace
 	nodes map[string]*rig.Node

@@ -26,7 +26,7 @@ type Machine struct {
 
 	lan    *LAN
 	disk   string
-	pid    atomic.Int64 // of systemd; 0 while it is off
+	pid    atomic.Int64 // systemd's process ID; 0 while the machine is off
 	booted *rig.Daemon
 }
 

@@ -52,7 +52,7 @@ func (s *Site) Close() {
 // Program is a running program. Set LBCtl before using lbctl.
 type Program struct {
 	*rig.Node
-	Addr string // of its listener
+	Addr string // the address that the program listens on
 }
 
 // Start runs a program with further variables, and waits for its listener. If core is not negative, it runs only there.

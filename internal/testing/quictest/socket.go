@@ -16,7 +16,7 @@ import (
 type Socket struct {
 	mu      sync.Mutex
 	now     *net.UDPConn
-	id      [12]byte // of the last packet with a short header
+	id      [12]byte // the connection ID in the last packet with a short header
 	address net.IP
 }
 

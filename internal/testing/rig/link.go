@@ -20,7 +20,7 @@ import (
 type Link struct {
 	net.Conn
 	*http2.Framer
-	Settings map[http2.SettingID]uint32 // of the proxy, once received
+	Settings map[http2.SettingID]uint32 // the proxy's settings, once received
 	Last     []uint32                   // last stream of each GOAWAY
 
 	Patience time.Duration // for each read and write

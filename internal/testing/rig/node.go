@@ -31,9 +31,9 @@ type Node struct {
 	File    string        // the configuration
 	Log     string        // receives the output of all starts
 	Host    Host          // nil: the network namespace of this process
-	Timeout time.Duration // of each command, request and wait
+	Timeout time.Duration // limits each command, request and wait
 
-	Supervisor *Daemon // of the last Start
+	Supervisor *Daemon // the process that Start launched last
 }
 
 // A Host runs programs in its network namespace, as l4test.Namespace does.

@@ -44,7 +44,7 @@ type Proxy struct {
 	Reload syscall.Signal // makes nginx or HAProxy replace their workers
 	Log    string         // file for the output; "": errors go to those of this process
 
-	binary string // of lbd
+	binary string // path to lbd
 }
 
 // Pinned returns a copy that runs on one core.

@@ -53,7 +53,7 @@ type conn struct {
 	net.Conn
 	r      *bufio.Reader
 	o      *origin
-	number int // of the connection in the current case, from 1; 0: from an earlier case
+	number int // numbers the current case's connections from 1; 0 if it is from an earlier case
 }
 
 func startOrigin() (*origin, error) {

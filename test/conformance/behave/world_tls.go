@@ -30,7 +30,7 @@ type worldTLS struct {
 type pki struct {
 	dir                  string
 	servers, clients     *certtest.Authority
-	good, expired, other tls.Certificate // of clients; other has an unknown authority
+	good, expired, other tls.Certificate // client certificates; other comes from an unknown authority
 }
 
 // newPKI makes all certificates.

@@ -24,7 +24,7 @@ type testCase struct {
 type visit struct {
 	files, size int
 
-	version                 uint32 // of its first packet; 0: version 1
+	version                 uint32 // the QUIC version of the first packet; 0 means version 1
 	chacha, updatesKey, ecn bool
 	migrates, smallWindows  bool
 	keepsSession, resumes   bool
@@ -52,7 +52,7 @@ var cases = []testCase{
 	{name: "chacha20", visit: visit{files: 1, size: 3 * mb, chacha: true}},
 	{name: "keyupdate", visit: visit{files: 1, size: 3 * mb, updatesKey: true}},
 	{name: "retry", visit: short, quic: "retry: always", check: func(t *trial) bool { return t.wire.retries > 0 }},
-	{name: "resumption", visit: visit{files: 1, size: kb, keepsSession: true}, connections: 4, chain: 35, // of 12 KB
+	{name: "resumption", visit: visit{files: 1, size: kb, keepsSession: true}, connections: 4, chain: 35, // a 12 KB chain
 		check: func(t *trial) bool { return t.wire.down < 4*12*kb && t.early.Load() == 0 }},
 	{name: "zerortt", visit: visit{files: 40, size: 32, keepsSession: true}, connections: 2, quic: "early_data: true",
 		delay: 200 * time.Millisecond, check: func(t *trial) bool { return t.early.Load() >= 20 }},

@@ -25,7 +25,7 @@ import (
 
 const (
 	host     = "interop.example"
-	patience = 2 * time.Minute // of one case
+	patience = 2 * time.Minute // time limit for one case
 )
 
 // client downloads over one connection. It fails unless its log shows the options of the visit.

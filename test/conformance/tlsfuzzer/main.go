@@ -172,7 +172,7 @@ func (r results) worseThan(other results) []string {
 type server struct {
 	*rig.Running
 	name string
-	dir  string // of tlsfuzzer
+	dir  string // tlsfuzzer's directory
 }
 
 func start(name, dir, binary, setting, origin string) (*server, error) {

@@ -33,7 +33,7 @@ type options struct {
 // A trial is one fault in one handover.
 type trial struct {
 	step   step
-	delay  time.Duration // of afterRandomTime
+	delay  time.Duration // how long the step afterRandomTime waits
 	victim side
 	stall  time.Duration // 0: SIGKILL
 }

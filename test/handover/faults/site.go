@@ -47,7 +47,7 @@ type site struct {
 	proxy   *rig.Running
 	origins []*rig.Origin
 	clients []*client
-	log     []byte // of lbd, after finish
+	log     []byte // lbd's log; set by finish
 }
 
 func startSite(o options, workers int) (s *site, err error) {

@@ -19,7 +19,7 @@ func TestDoctorNamesVIPsThatHostsInTheirNetworkCannotReach(t *testing.T) {
 	}
 	for address, want := range map[string]string{
 		"10.0.0.50": "eth0 10.0.0.0/24", "2001:db8::50": "eth1 2001:db8::/64", // VIPs
-		"10.0.0.5": "", "10.0.0.51": "", // of the host itself
+		"10.0.0.5": "", "10.0.0.51": "", // the host's own addresses
 		"192.0.2.10": "", "0.0.0.0": "", "127.0.0.1": "",
 	} {
 		got := ""
