@@ -16,9 +16,10 @@ import (
 
 const (
 	faultTime = 30 * time.Second
-	// portRate is in Mbit/s. It must dwarf the 50 kbit/s of gossip and heartbeats, which the twin does not send. At 2 Mbit/s,
-	// that traffic alone turned a load of 113 % into 116 %, and so failed more connections than in the twin.
-	portRate = 10
+	portRate  = 2 // Mbit/s
+	// controlRate is the gossip and heartbeat traffic that a node receives, in bit/s. That is nothing on a real port, but it
+	// turns a load of 113 % on these slow ones into 116 %. The twin has no such traffic, so its flood is larger by as much.
+	controlRate = 50_000
 )
 
 type fault struct {
@@ -186,6 +187,9 @@ func fillPorts(percent int) action {
 				lan.Command(s.Bridge, "tc", "qdisc add dev %s parent 1:1 pfifo limit 50", name))
 		}
 		rate := portRate * 1e6 * percent / 100
+		if s.isTwin {
+			rate += controlRate
+		}
 		if s.mode != "arp" { // with ARP, one port receives everything
 			rate *= len(nodes)
 		}
