@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/cirque-lb/lb/internal/admin"
+	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
 )
 
@@ -41,6 +42,31 @@ func TestANodeStartsWithItsLastConfigurationWhateverIsWrongWithTheFile(t *testin
 		if err != nil || !strings.Contains(fmt.Sprint(status.Problems), c.says) || s.generation() != "1@test" {
 			t.Errorf("%q: generation %s has the problems %v; error %v", c.new, s.generation(), status.Problems, err)
 		}
+	}
+}
+
+func TestANodeStartsWithARejectedFileIfItsLastConfigurationCannotStart(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t)
+	lbd := s.start()
+	last := fmt.Sprint("127.0.0.1:", s.port)
+	s.port = porttest.Free(t)
+	s.configure("")
+	s.replaceInFile("  - pool: app", "  - redirect: { path: /loop }")
+	if err := s.order("POST", "/v1/config/reload", ""); err == nil || !strings.Contains(err.Error(), "rejected") {
+		t.Fatalf("got %v, want the reload rejected", err)
+	}
+	lbd.Process.Signal(syscall.SIGTERM)
+	s.until("lbd has ended", func() bool { return lbd.Process.Signal(syscall.Signal(0)) != nil })
+	busy, err := net.Listen("tcp", last)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer busy.Close()
+	s.start()
+	if got := s.generation(); got != "2@test" {
+		t.Errorf("generation %s runs, want that of the file", got)
 	}
 }
 

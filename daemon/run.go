@@ -164,7 +164,7 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	return err
 }
 
-// failedWithFile marks a failed start that may succeed with the last configuration that ran. The file can make any step
+// failedWithFile marks a failed start that may succeed with another text; see State.FallBack. The file can make any step
 // fail, for example through a missing certificate or a busy port. So the second attempt opens all parts again.
 type failedWithFile struct{ error }
 
@@ -191,7 +191,11 @@ func startWith(state *node.State, file, binary string, previous *handover, signa
 	if next == nil {
 		d.endSessions()
 		if d.triesAgain {
-			d.log.Error("lbd cannot start with the file, and tries the configuration that ran last", "err", api.Public(err))
+			message := "lbd cannot start with the file, and tries the configuration that ran last"
+			if state.Rejected() != nil {
+				message = "lbd cannot start with the configuration that ran last, and tries the file although a reload has rejected it"
+			}
+			d.log.Error(message, "err", api.Public(err))
 			return failedWithFile{err}
 		}
 		return err

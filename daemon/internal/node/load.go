@@ -39,6 +39,8 @@ type State struct {
 	reloadedBy string   // see ReloadedBy
 	forced     bool     // the reload that started this process used --force
 	rejected   error    // why the file was rejected; current runs instead
+	refused    []byte   // the file's text, if current runs only because a reload has rejected that text
+	isRetry    bool     // the start has already failed once
 	warnings   []string // problems found in data_dir
 	lockErr    error    // why data_dir could not be locked; nothing can be saved while it is set
 }
@@ -176,13 +178,13 @@ func (s *State) choose() error {
 			s.config, s.rejected = s.source.parse(s.origin.Filters, nil)
 		}
 	}
-	if s.CanFallBack() {
+	if s.isEdited() {
 		s.rejected = s.checkEdit()
 	}
 	if s.rejected == nil || !s.hasRun() {
 		return s.rejected
 	}
-	return s.FallBack(s.rejected)
+	return s.useLast(s.rejected)
 }
 
 // rejectBlank rejects an empty file. Otherwise a failed write would start an empty node in the default directories.
@@ -205,6 +207,7 @@ func (s *State) checkEdit() error {
 		return nil // there is nothing better to start with
 	}
 	if refused != nil {
+		s.refused = s.source.settings
 		return refused
 	}
 	return running{source: s.source, listed: s.config}.checkComplete(running{listed: last, generation: s.current.Generation})
@@ -213,15 +216,32 @@ func (s *State) checkEdit() error {
 // hasRun reports whether the newest generation in data_dir came from this configuration file.
 func (s *State) hasRun() bool { return s.origin.Compiled == nil && s.current.File == s.source.file }
 
-// CanFallBack reports whether FallBack has something to offer: the last generation came from the same file, but with a
-// different text.
-func (s *State) CanFallBack() bool {
+// isEdited reports whether the file is valid, and has changed since the last generation came from it.
+func (s *State) isEdited() bool {
 	return s.rejected == nil && s.hasRun() && s.current.Settings != string(s.source.settings)
 }
 
-// FallBack switches to the file's text from the last generation, after the current text has failed to start. why is
-// that failure.
+// CanFallBack reports whether FallBack has another text to offer.
+func (s *State) CanFallBack() bool { return !s.isRetry && (s.isEdited() || s.refused != nil) }
+
+// FallBack switches to the other text, after the selected one has failed to start. why is that failure. The other text
+// is usually the one that ran last. But if that was selected because a reload had rejected the file, FallBack switches
+// to the file, since failing to start would be worse.
 func (s *State) FallBack(why error) (err error) {
+	s.isRetry = true
+	if s.refused == nil {
+		return s.useLast(why)
+	}
+	s.source.settings, s.rejected = s.refused, nil
+	s.config, err = s.source.parse(s.origin.Filters, nil)
+	if err != nil {
+		return errors.Join(why, err)
+	}
+	return nil
+}
+
+// useLast selects the file's text from the last generation. why is the reason for not using the file.
+func (s *State) useLast(why error) (err error) {
 	s.source.settings, s.rejected = []byte(s.current.Settings), why
 	s.config, err = s.source.parse(s.origin.Filters, nil)
 	if err != nil {

@@ -155,7 +155,7 @@ func (s *State) Revoke(back Generation, why error) error {
 	if err != nil {
 		return errors.Join(why, err)
 	}
-	s.source.settings, s.rejected = []byte(r.Settings), why
+	s.source.settings, s.rejected, s.refused = []byte(r.Settings), why, nil
 	s.config, err = s.source.parse(s.origin.Filters, nil)
 	return err
 }
