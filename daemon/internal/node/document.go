@@ -24,6 +24,7 @@ const (
 	adoptAction  = "adopt"
 	applyAction  = "apply"
 	diffAction   = "diff"
+	putAction    = "put"
 )
 
 // ownedByFile returns the error for an attempt to edit objects that the configuration file owns.
