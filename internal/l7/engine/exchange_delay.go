@@ -53,6 +53,7 @@ func (x *Exchange) shortenDelay() {
 func (x *Exchange) endDelay() {
 	x.wait = waitNothing
 	x.Thread.Engine.Delayed.Release(stock.Of(&x.Session).ShareOwner())
+	x.admission.hasWaited = true // a reload may have removed backends in the meantime
 	x.useState(x.Thread.Engine.View.Load())
 	x.resume(nil, nil, func(*l7.Response, error) {
 		if x.Thread.Engine.Bans.Contains(x.client) {

@@ -38,7 +38,7 @@ type admissionState struct {
 	class       connpool.Class
 	rank        connpool.Rank
 	isRanked    bool
-	hasWaited   bool
+	hasWaited   bool // in the pool's queue or for a delay; see backendsOf
 	forRestart  bool // the request waits for an outage to end, not for the limit
 	hasFallback bool // see Internal.HasFallback
 }

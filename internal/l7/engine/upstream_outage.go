@@ -109,7 +109,7 @@ func (x *Exchange) foundNoListener(e *l7.Error) bool {
 }
 
 // backendsOf returns the view and the pool from which the request selects a backend. A request that has waited uses the
-// current configuration rather than its own, because the backend may have restarted at another address.
+// current configuration rather than its own, because the backend may have been removed, or restarted at another address.
 func (x *Exchange) backendsOf(p *Pool) (*View, *Pool) {
 	if x.admission.hasWaited {
 		v := x.Thread.Engine.View.Load()

@@ -60,6 +60,29 @@ pools: { app: { backends: [%q, { address: %q, backup: true }] } }
 	l.dial().get("/").want(t, "200", "ok")
 }
 
+func TestADelayedRequestAvoidsABackendThatAReloadRemovedMeanwhile(t *testing.T) {
+	t.Parallel()
+	const document = `
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [ { filters: [delay], pool: app } ]
+pools: { app: { backends: [%q] } }
+`
+	entered, reloaded := make(chan struct{}), make(chan struct{})
+	delay := l7.Filter{Blocking: true, Request: func(s *l7.Session) (*l7.Response, error) {
+		close(entered)
+		<-reloaded
+		s.Delay(time.Millisecond)
+		return nil, nil
+	}}
+	removed := startOrigin(t, respondWith("HTTP/1.1 500 Removed\r\nContent-Length: 0\r\n\r\n")).addr
+	l := startLab(t, labOptions{filters: map[string]l7.Filter{"delay": delay}}, fmt.Sprintf(document, removed))
+	c := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+	<-entered
+	l.reload(fmt.Sprintf(document, startOrigin(t, respondWith(ok)).addr))
+	close(reloaded)
+	c.response().want(t, "200", "ok")
+}
+
 func TestDelaysAreBoundedInNumberAndByTheDeadline(t *testing.T) {
 	l := startDelaying(t, time.Hour)
 	c := l.dial()
