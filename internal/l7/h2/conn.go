@@ -127,7 +127,7 @@ func newConn(config *Config, h Handler) *Conn {
 	c.budget.tokens = c.config.Control
 	c.block.reset()
 	c.decoder = hpack.NewDecoder(4096, c.emit)
-	c.decoder.SetMaxStringLength(2 * maxBlock)
+	c.decoder.SetMaxStringLength(2 * c.config.maxBlock())
 	c.encoder.shared = c.config.Client
 	if c.config.Client {
 		c.prefaceRead = len(Preface) // the input of a client has no preface

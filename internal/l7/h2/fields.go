@@ -34,11 +34,14 @@ const (
 	blockRefuse  // for a stream over the limit
 )
 
-// maxBlock and maxBlockFrames bound the encoded size of a header section. Config.HeaderList
-// bounds its decoded size.
+// maxBlock bounds the encoded size of a header section, in bytes. It exceeds HeaderList, which bounds the decoded size,
+// so that a section that is somewhat too large fails only its own stream.
+func (c *Config) maxBlock() int { return max(128<<10, 2*int(c.HeaderList)) }
+
+// maxBlockFrames bounds the number of frames in a header section. It is enough for frames that are half full.
+func (c *Config) maxBlockFrames() int { return c.maxBlock() / (frameSize / 2) }
+
 const (
-	maxBlock       = 128 << 10
-	maxBlockFrames = 16
 	// bombSize is the multiple of Config.HeaderList from which a header list counts as an
 	// attack.
 	bombSize = 4

@@ -321,6 +321,22 @@ func TestHeaderListLimits(t *testing.T) {
 	}
 }
 
+func TestALargeHeaderListLimitAdmitsLargeSections(t *testing.T) {
+	c, h, w, _ := server(t, Config{HeaderList: 1 << 20})
+	p := w.fields(get("x", strings.Repeat("y", 1000<<10))...)
+	_ = w.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: p[:frameSize], EndStream: true})
+	for p = p[frameSize:]; len(p) > 0; {
+		n := min(len(p), frameSize)
+		_ = w.WriteContinuation(1, n == len(p), p[:n])
+		p = p[n:]
+	}
+	accepted := false
+	h.onHead = func(_ *Stream, head *Head, _ bool) { accepted = !head.TooLarge }
+	if err := c.Receive(w.bytes(), 0); err != nil || !accepted {
+		t.Errorf("accepted: %v, error: %v", accepted, err)
+	}
+}
+
 func TestHPACKBombsAreNotDecoded(t *testing.T) {
 	c, h, w, _ := server(t, Config{})
 	w.head(1, true, get("x", strings.Repeat("y", 3900))...)

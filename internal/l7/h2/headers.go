@@ -90,7 +90,7 @@ func (c *Conn) fragment(p []byte, flags byte) {
 	b := &c.block
 	b.frames++
 	b.bytes += len(p)
-	if b.frames > maxBlockFrames || b.bytes > maxBlock {
+	if b.frames > c.config.maxBlockFrames() || b.bytes > c.config.maxBlock() {
 		c.fail(EnhanceYourCalm, "header section too long")
 		return
 	}
