@@ -137,6 +137,22 @@ func TestExceptionsAndClosedWaysGetNoNote(t *testing.T) {
 	}
 }
 
+func TestThePathToWhichAGuardRewritesNeedsAGuardToo(t *testing.T) {
+	const guard = "match: { path: '~^/app/admin(/|$)' }, filters: [PASSWORD, rewrite: { prefix: /app, to: / }], OPEN"
+	if notes := find(t, guard, "OPEN"); len(notes) != 1 || !strings.Contains(notes[0].Message, "http://any.example/admin") {
+		t.Errorf("want one note about /admin, got:\n%v", notes)
+	}
+	for _, others := range []string{
+		"pool: other",
+		"match: { path: '~^/admin(/|$)' }, AUTH; OPEN",
+		"filters: [rewrite: { prefix: /, to: /public/ }], OPEN",
+	} {
+		if notes := find(t, strings.Split(guard+"; "+others, "; ")...); len(notes) > 0 {
+			t.Errorf("%s:\n%v", others, notes)
+		}
+	}
+}
+
 func TestTheFiltersOfAListenerAreGuardsToo(t *testing.T) {
 	notes := findWith(t, "{ PASSWORD, when: { path: /admin } }", "OPEN")
 	if len(notes) != 1 || notes[0].Line != 3 || !strings.Contains(notes[0].Message, "/admin.json") {

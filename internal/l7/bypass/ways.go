@@ -235,6 +235,10 @@ func (s *search) rewrites(g *guard) {
 		return
 	}
 	for _, target := range s.stopped(g, g.match.Paths()) {
+		if o, found := s.withoutRewrite(g, target); found {
+			s.report(g, o, "", "guard that path too, because this route rewrites "+target.path+" to it")
+			return
+		}
 		for _, rule := range s.rewritingFor(g, target.host) {
 			if s.steps < 0 {
 				return
@@ -245,6 +249,26 @@ func (s *search) rewrites(g *guard) {
 			}
 		}
 	}
+}
+
+// withoutRewrite asks directly for the path to which the guard's own route rewrites target. It reports whether the
+// backends then receive the same path without the guard. For example, a guard at /app/admin that strips /app is of no
+// use if another route forwards /admin.
+func (s *search) withoutRewrite(g *guard, target request) (_ outcome, found bool) {
+	if g.kind != authorizes || g.route == nil || !slices.ContainsFunc(g.route.Filters, isRewrite) {
+		return outcome{}, false
+	}
+	guarded, ok := s.upstream(s.send(target))
+	if !ok || guarded.path == target.path {
+		return outcome{}, false
+	}
+	target.path = guarded.path
+	o := s.send(target)
+	if s.missedBy(g, o) == "" {
+		return outcome{}, false
+	}
+	open, ok := s.upstream(o)
+	return o, ok && open.host == guarded.host && open.path == guarded.path
 }
 
 // rewriteInto returns a request that a route turns into one like target, and what the backend receives.
