@@ -64,6 +64,7 @@ func (c *Channel) Update(s *state.CacheSharing) (changed bool, err error) {
 	if nodes != nil {
 		now := c.engine.Threads[0].Loop.Clock()
 		nodes.Former = nodes.formerNodes(old, now)
+		nodes.keepDeliveries(old)
 		nodes.keepFormerPeers(old, now)
 	}
 	c.current.Store(nodes)

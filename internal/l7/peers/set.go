@@ -94,6 +94,22 @@ func (c *Set) backends() (all []*engine.Backend) {
 // Reachability returns the record of the connections to another node.
 func (n *Node) Reachability() *engine.Reachability { return &n.Backend.Endpoint.Reachability }
 
+// keepDeliveries takes over what old knows about failed messages, so that a node that is down stays down when other
+// nodes join or leave. A node that has joined again, or has another address, gets a fresh start.
+func (c *Set) keepDeliveries(old *Set) {
+	if old == nil {
+		return
+	}
+	for _, n := range c.Peers {
+		i := slices.IndexFunc(old.Peers, func(before *Node) bool {
+			return before.Name == n.Name && before.until == 0 && before.Backend.Endpoint == n.Backend.Endpoint
+		})
+		if i >= 0 {
+			n.Delivery = old.Peers[i].Delivery
+		}
+	}
+}
+
 // keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
 func (c *Set) keepFormerPeers(old *Set, now time.Duration) {
 	if old == nil {

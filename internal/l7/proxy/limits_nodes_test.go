@@ -12,6 +12,7 @@ import (
 
 	"github.com/cirque-lb/lb/internal/l7/clusterlimit"
 	"github.com/cirque-lb/lb/internal/l7/engine"
+	"github.com/cirque-lb/lb/internal/l7/peers"
 	"github.com/cirque-lb/lb/internal/l7/server"
 	"github.com/cirque-lb/lb/internal/l7/stock"
 	"github.com/cirque-lb/lb/internal/state"
@@ -232,5 +233,23 @@ func TestNodesUseTheirShareOfARateWithoutTheOwner(t *testing.T) {
 	}
 	if got := s.labs[0].proxy.count("lbd_filter_events_total", "filter", "limit", "event", "owner_silent"); got != 79 {
 		t.Errorf("%v requests are counted as decided by the share, want all but the first of 80", got)
+	}
+}
+
+func TestANodeThatIsDownStaysDownWhenAnotherOneJoins(t *testing.T) {
+	t.Parallel()
+	s := startLimiting(t, 3, stock.Rate{Interval: time.Hour}, "routes: [ { filters: [limit], respond: {} } ]\n")
+	second := func() *peers.Delivery { return s.labs[0].proxy.peers.Nodes().Nodes[1].Delivery }
+	s.tell(0, s.nodes[:2]...)
+	second().Failed(0, 0)
+	second().Failed(0, time.Second)
+	s.tell(0, s.nodes...)
+	if !second().IsDown(0) {
+		t.Error("responses wait again for the node that is down")
+	}
+	s.tell(0, s.nodes[0], s.nodes[2])
+	s.tell(0, s.nodes...)
+	if second().IsDown(0) {
+		t.Error("responses do not wait for a node that has joined again")
 	}
 }
