@@ -27,7 +27,8 @@ type listenerMatcher struct {
 }
 
 // Applies reports whether a filter runs for a request. If the request's readings disagree, Applies takes the safe
-// choice: a guard runs, and a cache does not. For any other filter there is no safe choice, because it may either add
+// choice: a guard runs, and a cache does not. For any other filter there is no safe choice, because the filter may
+// either add or remove rights. Applies then returns an error, as Select does.
 // or remove rights. The request then gets an error, as it would from Select.
 func (c *Condition) Applies(r *Readings) (bool, error) {
 	if method := r.session.Request.Method; c.role.Has(config.Caches) && method != "GET" && method != "HEAD" {
@@ -51,8 +52,8 @@ func (c *Condition) holds(k *lookup) bool {
 	return (c.when == nil || slices.ContainsFunc(c.when, matches)) && !slices.ContainsFunc(c.unless, matches)
 }
 
-// AppliesToConnection reports whether a filter's Connect phase runs. It does if the filter could apply to any request
-// from this client.
+// AppliesToConnection reports whether a filter's Connect phase runs. The phase runs if the filter could apply to any
+// request from this client.
 func (c *Condition) AppliesToConnection(listener string, client netip.AddrPort) bool {
 	k := &lookup{session: &l7.Session{Request: &l7.Request{Client: client}}}
 	may := func(m listenerMatcher) bool {
@@ -67,8 +68,8 @@ func (m *listenerMatcher) isOn(listener string) bool {
 	return len(m.config.Listener) == 0 || slices.Contains(m.config.Listener, written)
 }
 
-// NewCondition compiles the conditions of a filter with the given role, or returns nil if it has none. files holds the
-// files that the conditions name.
+// NewCondition compiles the conditions of a filter with the given role, or returns nil if the filter has no conditions.
+// files holds the files that the conditions name.
 func NewCondition(f *config.FilterSpec, role config.Role, files *netlist.Files) (c *Condition, err error) {
 	if !f.IsConditional() {
 		return nil, nil

@@ -9,12 +9,12 @@ import (
 	"github.com/cirque-lb/lb/internal/urlquery"
 )
 
-// routeGroup holds the routes with the same host and path. They differ only in their methods, header fields, query
-// parameters and cookies.
+// routeGroup holds the routes with the same host and path. These routes differ only in their methods, header fields,
+// query parameters and cookies.
 type routeGroup struct {
 	routes []int32 // route indices, in configuration order
-	// byCondition indexes each route of a large group by one of its conditions. Routes without conditions are stored
-	// under the zero key. It is nil for a small group.
+	// byCondition indexes each route of a large group by one of the route's conditions. Routes without conditions are
+	// stored under the zero key. The map is nil for a small group.
 	byCondition  map[condition][]int32
 	fieldLengths uint64 // bit n is set if a header name in byCondition is n bytes long (modulo 64)
 	hasQueries   bool   // byCondition has query parameters
@@ -22,7 +22,7 @@ type routeGroup struct {
 	hasNames     bool // byCondition has names without a value
 }
 
-// fewRoutes is the size up to which it is faster to compare all routes than to use a map.
+// fewRoutes is the largest group size at which comparing all routes is faster than using a map.
 const fewRoutes = 8
 
 // condition is a method, header field, query parameter or cookie that a route requires. If the route matches the value
@@ -56,7 +56,8 @@ func (g *routeGroup) add(i int) {
 	}
 }
 
-// index builds byCondition for a large group. Each route is stored under the condition that is rarest in the group.
+// index builds byCondition for a large group. Each route is stored under whichever of its conditions is rarest in the
+// group.
 func (g *routeGroup) index(routes []*Rule) {
 	if len(g.routes) <= fewRoutes {
 		return

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// RedirectTo returns the host and the target to which a request is redirected. host is "" if it stays the same. Any
-// error comes from l7.Session.Expand.
+// RedirectTo returns the host and the target to which a request is redirected. host is "" if the redirect keeps the
+// request's host. Any error comes from l7.Session.Expand.
 func RedirectTo(s *l7.Session, to *config.Redirect) (host, target string, err error) {
 	if host, err = expand(s, to.HostTemplate, to.Host); err != nil {
 		return "", "", err
@@ -59,7 +59,7 @@ func (r *Rule) RedirectOf(s *l7.Session) (host, target string, err error) {
 }
 
 // redirectsToItself reports whether a redirect leads to the request's own URL, so that the client would loop forever.
-// For example, a redirect to https does that behind a proxy that terminates TLS.
+// For example, a redirect to https loops behind a proxy that terminates TLS.
 func (r *Rule) redirectsToItself(k *lookup) bool {
 	to, s := r.Config.Redirect, k.session
 	if to == nil || to.MergeSlashes && strings.Contains(s.Request.Path(), "//") {

@@ -63,7 +63,7 @@ func (x *Router) Receive(r *l7.Request) *l7.Session {
 	return s
 }
 
-// Table returns a listener's route table. The first call builds it.
+// Table returns a listener's route table, which is built on the first call.
 func (x *Router) Table(l *config.Listener) (*Table, error) {
 	if t := x.tables[l]; t != nil {
 		return t, nil

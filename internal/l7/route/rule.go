@@ -17,15 +17,15 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Rule is the part of a route that decides whether a request matches it. It never changes.
+// Rule is the part of a route that decides whether a request matches the route. A Rule never changes.
 type Rule struct {
 	Config *config.Route
 
 	Position       int // index among the configured routes
 	match          matcher
 	appliedFilters []appliedFilter // in configuration order
-	Role           config.Role     // the combined roles of all its filters
-	groups         *stock.Route    // holds the path patterns that a redirect's placeholders refer to; nil if it has none
+	Role           config.Role     // the combined roles of all the route's filters
+	groups         *stock.Route    // the path patterns that a redirect's placeholders refer to; nil without such placeholders
 }
 
 // NewRule compiles the route at a position in the configuration. roles holds each filter's role, and files holds the
@@ -72,10 +72,11 @@ type pathMatch struct {
 	pattern *patterns.Matcher // matched against the canonical path
 }
 
-// rareConditions holds the conditions that most routes do not use. Routes without any of them share noConditions.
+// rareConditions holds the conditions that most routes do not use. All routes without such conditions share the value
+// noConditions.
 type rareConditions struct {
 	hostPatterns []*patterns.Matcher // alternatives to hosts
-	serverName   *matcher            // matches the TLS server name by its hosts; may be nil
+	serverName   *matcher            // its hosts are compared with the TLS server name; may be nil
 
 	methods []string
 	clients []netlist.List

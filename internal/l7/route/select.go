@@ -26,9 +26,9 @@ type lookup struct {
 	unknownMethod bool // assume a backend that does not read "get" as GET
 }
 
-// Host identifies which of the hosts in a listener's routes matches a request. If several match, it is the most
-// specific one. If none does, Host is zero. The value always comes from the configuration, so a client cannot invent
-// new ones.
+// Host identifies which of the hosts in a listener's routes matches a request. If several hosts match, the most
+// specific one is used. If none matches, Host is zero. The value always comes from the configuration, so a client
+// cannot invent new values.
 type Host struct {
 	ID *HostID
 	// Name is the host that matched. It is a plain host name, ".suffix" or "prefix." for a wildcard, or "~pattern" for
@@ -82,8 +82,9 @@ func (x *Table) Select(s *l7.Session, host h1.Authority, normalize bool, named *
 	return route, nil
 }
 
-// strictest compares the routes for all readings of a request, and returns the one that has all the others' filters.
-// first is the route for the canonical reading. unambiguous is set if all backends read the path alike.
+// strictest compares the routes for all readings of a request, and returns the route whose filters include those of all
+// the other routes. first is the route for the canonical reading. unambiguous is set if all backends read the path
+// alike.
 func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (route *Rule, err error) {
 	route = x.withValueReadings(first, &k)
 	if route == nil {
@@ -135,7 +136,7 @@ func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	return route
 }
 
-// stricterOf returns the route that covers the other one, or nil if neither does.
+// stricterOf returns whichever of the two routes covers the other, or nil if neither does.
 func (r *Rule) stricterOf(other *Rule) *Rule {
 	switch {
 	case other == r || other != nil && r.covers(other):
@@ -146,9 +147,9 @@ func (r *Rule) stricterOf(other *Rule) *Rule {
 	return nil
 }
 
-// covers reports whether r is at least as strict as other. It must have all of other's filters, and any extra filters
-// must be ones that grant no rights. An extra filter is not always safer: a headers filter, for example, may add a
-// password to the request.
+// covers reports whether r is at least as strict as other. For that, r must have all of other's filters, and its extra
+// filters must grant no rights. An extra filter is not always safer: a headers filter, for example, may add a password
+// to the request.
 func (r *Rule) covers(other *Rule) bool {
 	if r.respondsItself() || other.respondsItself() {
 		return false
@@ -166,8 +167,8 @@ func (r *Rule) covers(other *Rule) bool {
 	return true
 }
 
-// firstRule returns the first route that matches and does not redirect the request to
-// itself.
+// firstRule returns the first route that matches, skipping any that would redirect the request to the request's own
+// URL.
 func (x *Table) firstRule(k *lookup) *Rule {
 	for i := x.firstMatch(k, 0); i < len(x.Routes); i = x.firstMatch(k, i+1) {
 		if route := x.Routes[i]; !route.redirectsToItself(k) {
@@ -180,8 +181,8 @@ func (x *Table) firstRule(k *lookup) *Rule {
 // respondsItself reports whether the route has a redirect or a fixed response.
 func (r *Rule) respondsItself() bool { return r.Config.Redirect != nil || r.Config.Respond != nil }
 
-// appliedFilter is one of a route's filters, with its settings as text. Routes with equal lists of these protect their
-// pools in the same way.
+// appliedFilter is one of a route's filters, with the filter's settings as text. Routes with equal lists of applied
+// filters protect their pools in the same way.
 type appliedFilter struct {
 	name, text string
 	role       config.Role

@@ -14,7 +14,7 @@ import (
 // A Table never changes. Listeners with the same routes share one.
 type Table struct {
 	Routes        []*Rule
-	RewritesPath  bool                   // one of the listener's filters has this role
+	RewritesPath  bool                   // one of the listener's filters rewrites the path
 	hosts         map[string]*hostRoutes // keyed by name, or by ".suffix" or "prefix." for a wildcard
 	anyHost       *hostRoutes
 	longestSuffix int // length of the longest ".suffix" key
@@ -57,11 +57,11 @@ type regexpRoutes struct {
 	byText   map[string]*routeGroup
 	texts    []string
 	ordered  []*routeGroup       // in the same order as texts and set
-	patterns []*patterns.Matcher // also in that order
+	patterns []*patterns.Matcher // in the same order as texts and set
 	set      *patterns.Set
 }
 
-// NewTable indexes the routes of a listener, which are in the order of the configuration.
+// NewTable indexes a listener's routes. They must be in the order of the configuration.
 func NewTable(routes []*Rule) (*Table, error) {
 	x := &Table{Routes: routes, anyHost: new(hostRoutes), exact: map[hostPath]*routeGroup{}, prefixes: map[hostPath]*routeGroup{}}
 	x.hosts = make(map[string]*hostRoutes, len(routes))
@@ -102,8 +102,8 @@ func (x *Table) hostOf(pattern *patterns.Matcher) *hostRoutes {
 	return &all.byText[text].hostRoutes
 }
 
-// isUniform reports whether every request has a route, and all routes have the same
-// filters. Then it does not matter how a backend reads the path.
+// isUniform reports whether every request has a route, and all routes have the same filters. If so, it does not matter
+// how a backend reads the path.
 func isUniform(routes []*Rule) bool {
 	all := false
 	for _, r := range routes {
@@ -115,7 +115,7 @@ func isUniform(routes []*Rule) bool {
 	return all
 }
 
-// add adds route i to the group of each of its paths on one of its hosts.
+// add adds route i to host h: for each of the route's paths, it adds the route to that path's group.
 func (x *Table) add(h *hostRoutes, i int) {
 	paths := x.Routes[i].match.paths
 	if paths == nil {
@@ -126,7 +126,7 @@ func (x *Table) add(h *hostRoutes, i int) {
 	}
 }
 
-// groupOf returns the group for a path on a host, and creates it if necessary.
+// groupOf returns the group for a path on a host, and creates the group if necessary.
 func (x *Table) groupOf(h *hostRoutes, m pathMatch) *routeGroup {
 	paths := x.prefixes
 	switch {
@@ -213,8 +213,8 @@ type search struct {
 	best int // index of the earliest match so far, or len(Routes) if there is none
 }
 
-// firstMatch returns the index of the first matching route, starting at from, or
-// len(routes) if there is none.
+// firstMatch returns the index of the first matching route at or after the index from. It returns len(Routes) if no
+// route matches.
 func (x *Table) firstMatch(k *lookup, from int) int {
 	s := search{x, k, from, len(x.Routes)}
 	s.host(x.anyHost)
@@ -247,7 +247,7 @@ func (s *search) patternHosts(p *patternHosts) {
 	}
 }
 
-// hostNamed searches the routes for a name or a wildcard. Each match overwrites namedHost, so call it for the most
+// hostNamed searches the routes for a name or a wildcard. Each match overwrites namedHost, so search for the most
 // specific name last.
 func (s *search) hostNamed(name string) {
 	if h := s.hosts[name]; h != nil {
@@ -274,8 +274,8 @@ func (s *search) host(h *hostRoutes) {
 	}
 }
 
-// regexps searches the routes with regular expressions. It runs an expression only if one of
-// its routes would be the new best.
+// regexps searches the routes with regular expressions. It runs an expression only if one of that expression's routes
+// comes before the best match so far.
 func (s *search) regexps(x *regexpRoutes) {
 	candidates := x.set.Search(s.path)
 	for i := candidates.Next(); i >= 0; i = candidates.Next() {

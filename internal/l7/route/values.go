@@ -17,8 +17,8 @@ import (
 type valueReading struct {
 	uses       occurrence
 	semicolons bool // ";" separates parameters, as "&" does (HTML 4.01, appendix B.2.2)
-	// spellings selects which of two kinds of misspelt name the backend accepts. If it is set, the header X.Role counts
-	// as X-Role. If it is not set, the parameter " a" counts as "a". No reading accepts both.
+	// spellings selects which of two kinds of misspelt name the backend accepts. If spellings is true, the header
+	// X.Role counts as X-Role. If it is false, the parameter " a" counts as "a". No reading accepts both.
 	spellings bool
 }
 
@@ -26,13 +26,13 @@ type valueReading struct {
 type occurrence uint8
 
 const (
-	anyValue   occurrence = iota // Express makes a list of them
+	anyValue   occurrence = iota // Express makes a list of all the values
 	firstValue                   // Java servlets and Go
 	lastValue                    // PHP, Rails and Django
 )
 
-// otherReadings lists all readings except the zero value, which is the one that selects the route. Readings with
-// spellings set come last. They are needed only if a misspelt name was found, and any earlier reading may find one.
+// otherReadings lists all readings except the zero value, which selects the route. The readings with spellings set come
+// last, because they are needed only if a misspelt name was found, and any earlier reading may find such a name.
 var otherReadings = func() (all []valueReading) {
 	for _, spellings := range [...]bool{false, true} {
 		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {
@@ -103,7 +103,7 @@ func (m *matcher) unmetValue(k *lookup) *valueMatch {
 	return nil
 }
 
-// isMet reports whether a request meets the condition, and notes in k if that may depend on the reading.
+// isMet reports whether a request meets the condition. If the result may depend on the reading, isMet notes that in k.
 func (c *valueMatch) isMet(k *lookup) bool {
 	count, found := 0, false
 	lenient := k.values.spellings != (c.source == fromQuery)
