@@ -66,9 +66,8 @@ const (
 	maxReserved   = 512
 )
 
-// BackendDescriptor returns the lowest descriptor number that is reserved. The kernel
-// assigns the lowest free number. So if a client gets this one or a higher one, all
-// descriptors for clients are in use.
+// BackendDescriptor returns the lowest descriptor number that is reserved for backends. The kernel always assigns the
+// lowest free number. So if a client gets a reserved number, all descriptors for clients are in use.
 func BackendDescriptor() int64 {
 	var limit unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil || limit.Cur > math.MaxInt32 {
@@ -78,8 +77,8 @@ func BackendDescriptor() int64 {
 	return n - min(max(n/reservedShare, minReserved), maxReserved)
 }
 
-// rejectConnection closes a connection that exceeds a limit. A plain HTTP client gets a 503 if that can be sent without
-// blocking.
+// rejectConnection closes a connection that exceeds a limit. A plain HTTP client first gets a 503, if the response can
+// be sent without blocking.
 func (t *Thread) rejectConnection(fd int, l *engine.Listener, name string, peer netip.AddrPort, reason lb.Reason) {
 	if reason == lb.SourceBlocked || reason == lb.SourceLimited {
 		t.resetConnection(fd, name, reason)
@@ -187,8 +186,8 @@ type connectionUses struct{ total, listener, client quota.Use }
 type connectionLimits struct {
 	total, listener, client int
 
-	// fromNode is set for a connection from another node. It counts only against its listener, so that clients cannot
-	// lock out other nodes.
+	// fromNode is set for a connection from another node. Such a connection counts only against its listener's limit,
+	// so that clients cannot lock out other nodes.
 	fromNode bool
 }
 
@@ -214,8 +213,8 @@ func (c *connectionCounts) acquire(listener uint64, client netip.Addr, limits co
 	return u, ""
 }
 
-// acquireClient counts a connection against its client, which must come from View.ClientNetwork. A client without an
-// address has no limit.
+// acquireClient counts a connection against its client's limit. The client address must come from View.ClientNetwork. A
+// client without an address has no limit.
 func (c *connectionCounts) acquireClient(client netip.Addr, limit int) (quota.Use, bool) {
 	if !client.IsValid() {
 		return 0, true
@@ -237,9 +236,9 @@ func (c *connectionCounts) moving(u connectionUses) handover.Counted {
 	return handover.Counted{Total: u.total, Listener: u.listener, Client: u.client, Process: c.table.Process(), Memory: c.memoryID()}
 }
 
-// takeOver counts a connection that another process handed over, without a limit.
+// takeOver counts a connection that another process handed over. No limit applies.
 func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client netip.Addr) (u connectionUses) {
-	if m.Memory != c.memoryID() { // the other process counted it in another shared memory
+	if m.Memory != c.memoryID() { // the other process counted the connection in a different shared memory
 		m = handover.Counted{Process: -1}
 	}
 	u.total = c.table.TakeOver(c.total, m.Total, m.Process)
@@ -250,9 +249,8 @@ func (c *connectionCounts) takeOver(m handover.Counted, listener uint64, client 
 	return u
 }
 
-// expectsProxyHeader reports whether a connection from this address begins with a PROXY
-// header. That depends on the configured networks only. If the proxy detected the header
-// instead, any client could forge its address.
+// expectsProxyHeader reports whether a connection from this address begins with a PROXY header. The answer depends only
+// on the configured networks. If the proxy detected the header instead, any client could forge its address.
 func expectsProxyHeader(l *engine.Listener, from netip.Addr) bool {
 	if l.Config.ProxyProtocol == nil {
 		return false

@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// filtersReject runs the Connect phases of the client's listener, and reports whether one rejected the connection. If
-// so, it counts and logs the rejection and calls c.closed, and the caller must close the socket.
+// filtersReject runs the Connect phases of the client's listener, and reports whether a filter rejected the connection.
+// If so, filtersReject counts and logs the rejection and calls c.closed, and the caller must close the socket.
 func (t *Thread) filtersReject(c *Client, hasRequests bool) bool {
 	// Use the current listener, because a filter replaced since the accept may have stopped running.
 	l := t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener)

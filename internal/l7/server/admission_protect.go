@@ -14,7 +14,8 @@ import (
 )
 
 // protection applies the configuration's protect section to connections and QUIC packets. The fast path drops most
-// unwanted traffic earlier, but it may be off, and does not see every interface. A nil *protection permits everything.
+// unwanted traffic earlier, but the fast path may be off, and does not see every interface. A nil *protection permits
+// everything.
 type protection struct {
 	settings             config.ProtectSettings
 	blocked              map[netip.Prefix]bool // true for a blocked prefix, false for an exempt one

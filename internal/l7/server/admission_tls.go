@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// admits applies certs.Server.Admits to a connection. l is nil if its listener was removed.
+// admits applies certs.Server.Admits to a connection. l is nil if the connection's listener was removed.
 func admits(l *engine.Listener, security *tlsconn.Security, isRelay bool) error {
 	var secure *certs.Server
 	switch {
@@ -24,7 +24,8 @@ func admits(l *engine.Listener, security *tlsconn.Security, isRelay bool) error 
 	return secure.Admits(security)
 }
 
-// admitsAfterHandshake checks a client against the running configuration, because its handshake may have used an earlier one.
+// admitsAfterHandshake checks a client against the running configuration, because the handshake may have used an
+// earlier configuration.
 func (t *Thread) admitsAfterHandshake(c *Client) error {
 	return admits(t.ListenerOf(t.Engine.View.Load().Snapshot, c.Listener), c.security, false)
 }
@@ -42,8 +43,8 @@ func awaitsHandshake(conn ClientConn) bool {
 	return false
 }
 
-// candidate is an open connection whose listener has changed. It refers to the Client rather than the ClientConn, which
-// is replaced when the connection switches protocol.
+// candidate is an open connection whose listener has changed. A candidate refers to the Client rather than the
+// ClientConn, because the ClientConn is replaced when the connection switches protocol.
 type candidate struct {
 	client  *Client
 	isRelay bool
@@ -80,8 +81,8 @@ func (t *Thread) readmit(all []candidate, isOverdue bool) {
 	}
 }
 
-// admitsOpen checks an open connection against its listener. If its address now belongs to a different listener that
-// verifies clients, it must pass that one too.
+// admitsOpen checks an open connection against its listener. If the connection's address now belongs to a different
+// listener that verifies clients, the connection must pass that listener's check too.
 func (t *Thread) admitsOpen(c candidate) error {
 	if c.owner != nil && c.owner.Config.Name != c.client.Listener && verifiesClients(c.owner.Config) {
 		if err := admits(c.owner, c.client.security, c.isRelay); err != nil {

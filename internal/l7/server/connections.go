@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// FindConnections implements proxy.Proxy.Connections. Each loop walks through its connections, so requests need not
-// record anything for it.
+// FindConnections implements proxy.Proxy.Connections. Each loop walks through its connections on demand, so requests
+// need not record anything in advance.
 func (srv *Server) FindConnections(ctx context.Context, q stats.ConnectionQuery) (stats.Connections, error) {
 	all := stats.Connections{Limit: q.Limit}
 	parts := engine.Gather(ctx, srv.Engine.Threads, func(t *engine.Thread) []stats.Connections {
@@ -32,7 +32,7 @@ func (srv *Server) FindConnections(ctx context.Context, q stats.ConnectionQuery)
 // selected is a connection that a selector matches.
 type selected struct {
 	conn            ClientConn
-	request         *engine.Exchange // the oldest one that matches, or nil
+	request         *engine.Exchange // the oldest matching request, or nil
 	requests        int
 	age, requestAge time.Duration // requestAge is -1 if there is no request
 }

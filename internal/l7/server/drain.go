@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// idleGrace is the longest that a draining proxy keeps an idle connection. Closing it at once could race with a request
-// that the client is just sending.
+// idleGrace is the longest that a draining proxy keeps an idle connection. Closing the connection at once could race
+// with a request that the client is just sending.
 const idleGrace = 10 * time.Second
 
 // mustClose reports whether the connections of this client close after their next response:
@@ -24,8 +24,8 @@ func (t *Thread) mustClose(c *Client) bool {
 		t.Engine.Memory.Level.Load() > memlimit.Normal
 }
 
-// drainListeners compares two sets of draining listeners. It drains the clients of listeners that have just started to
-// drain, and closes the connections of those whose drain time has just ended.
+// drainListeners compares two sets of draining listeners. If a listener has just started to drain, its clients are
+// drained. If a listener's drain time has just ended, its connections are closed.
 func (srv *Server) drainListeners(before, now map[string]bool) {
 	toDrain, toClose := map[string]bool{}, map[string]bool{}
 	for name, expired := range now {
@@ -83,8 +83,8 @@ func (t *Thread) randomIdleGrace() time.Duration {
 	return half + rand.N(half+1)
 }
 
-// idleGrace returns how long a drain keeps an idle connection. That is at most half of the drain time, so that idle
-// connections never make the drain overrun.
+// idleGrace returns how long a drain keeps an idle connection. The result is at most half of the drain time, so that
+// idle connections never make the drain overrun.
 func (t *Thread) idleGrace() time.Duration {
 	if t.Draining {
 		return t.IdleGrace
@@ -146,15 +146,15 @@ func (srv *Server) closeRemaining() {
 	srv.finishDrain()
 }
 
-// DrainProgress returns the drain's current progress, or the final counts once it has ended. It returns nil if the
-// server is not draining.
+// DrainProgress returns the drain's current progress, or the final counts once the drain has ended. It returns nil if
+// the server is not draining.
 func (srv *Server) DrainProgress() *stats.Handover {
 	if !srv.drainStarted.Load() {
 		return nil
 	}
 	now := srv.handoverProgress()
-	// lastProgress is loaded after now was computed. So if closeRemaining has begun to close connections meanwhile, now
-	// is not returned.
+	// Load lastProgress only after computing the current progress. If closeRemaining has begun to close connections
+	// meanwhile, the final counts that it stored are returned instead.
 	return cmp.Or(srv.lastProgress.Load(), &now)
 }
 
@@ -211,7 +211,7 @@ func (srv *Server) finishDrain() {
 // clientGone counts the end of a client connection.
 func (srv *Server) clientGone() {
 	if srv.Connections.Add(-1) == 0 && srv.acceptStopped.Load() {
-		go srv.finishAfterWrites() // not on the loop, because it takes a lock
+		go srv.finishAfterWrites() // not on the loop, because finishAfterWrites takes a lock
 	}
 }
 

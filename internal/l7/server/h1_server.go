@@ -75,7 +75,7 @@ type requestState struct {
 	headTimed bool       // the timer is running for the head timeout
 }
 
-// Reset clears the request, and keeps its buffers unless they are large.
+// Reset clears the request state, but keeps the buffers unless they are large.
 func (req *requestState) Reset() {
 	if cap(req.head) > engine.MaxKeptHead {
 		*req = requestState{} // drop both, because the parser's spare fields point into the buffer
@@ -146,8 +146,8 @@ func (s *ServerH1) queueInput(p []byte) {
 	}
 }
 
-// RunLater implements loop.Runner. It hands the connection over if an upgrade asks for
-// that, or else parses the pipelined bytes.
+// RunLater implements loop.Runner. If an upgrade is waiting for the connection, RunLater hands the connection over.
+// Otherwise it parses the pipelined bytes.
 func (s *ServerH1) RunLater() {
 	if s.state == serverClosed || s.thread.offer(s) {
 		return
@@ -188,7 +188,7 @@ func (s *ServerH1) step(p []byte) []byte {
 	return nil
 }
 
-// readHead parses bytes of a request head and returns any bytes that follow it.
+// readHead parses bytes of a request head and returns any bytes that follow the head.
 func (s *ServerH1) readHead(p []byte) []byte {
 	req := s.Req
 	if req == nil {
@@ -225,8 +225,7 @@ func (s *ServerH1) readHead(p []byte) []byte {
 	return nil
 }
 
-// isBlank reports whether nothing but an empty line, which may precede a request, was
-// received.
+// isBlank reports whether at most an empty line was received. Such a line may precede a request.
 func isBlank(head []byte) bool { return len(head) <= 2 && string(head) == "\r\n"[:len(head)] }
 
 // startHeadTimer limits the time for the rest of the head.
@@ -238,8 +237,8 @@ func (s *ServerH1) startHeadTimer() {
 	}
 }
 
-// sniff looks for the HTTP/2 preface in the first bytes of a connection. It returns the
-// bytes to parse as HTTP/1, or nil if the connection is HTTP/2, or more bytes are needed.
+// sniff looks for the HTTP/2 preface in the first bytes of a connection, and returns the bytes to parse as HTTP/1. It
+// returns nil if the connection is HTTP/2, or if more bytes are needed.
 func (s *ServerH1) sniff(p []byte) []byte {
 	req := s.Req
 	rest := h2.Preface[len(req.head):]
@@ -409,9 +408,9 @@ func (s *ServerH1) Writable() {
 	}
 }
 
-// Drain implements ClientConn. An idle connection closes soon. A busy one closes after its response, because SendHead
-// checks mustClose. A connection that has had no request yet keeps its timeout, because its first request is probably
-// on the way.
+// Drain implements ClientConn. An idle connection closes soon. A busy connection closes after its response, because
+// SendHead checks mustClose. A connection that has had no request yet keeps its timeout, because its first request is
+// probably on the way.
 func (s *ServerH1) Drain() {
 	if s.Req == nil && s.state == serverHead && s.RequestCount > 0 {
 		s.thread.Loop.Stop(&s.timer)

@@ -66,8 +66,8 @@ func (s *ServerH1) Reset() {
 	s.closeNow()
 }
 
-// markClosed updates the counters and lists of open connections. It reports false if that
-// was done before.
+// markClosed updates the counters and lists of open connections. It reports false if the connection was already marked
+// as closed.
 func (s *ServerH1) markClosed() bool {
 	if s.state == serverClosed {
 		return false
@@ -90,9 +90,9 @@ func (s *ServerH1) unregister() {
 	s.thread.Clients.remove(s)
 }
 
-// Ended implements loop.User. io.EOF is the client's FIN (close_notify over TLS): the
-// client may still read. Any other error means that the client is gone. It can also follow
-// an io.EOF, when the client resets the connection or a write fails.
+// Ended implements loop.User. io.EOF stands for the client's FIN (close_notify over TLS), after which the client may
+// still read. Any other error means that the client is gone. Such an error can also follow an io.EOF, when the client
+// resets the connection or a write fails.
 func (s *ServerH1) Ended(err error) {
 	if err == io.EOF || err == tlsconn.ErrTruncated && s.state == serverResponse && s.servesHalfClosed() {
 		s.finReceived = true
@@ -107,8 +107,8 @@ func (s *ServerH1) Ended(err error) {
 	s.Req.exchange.ClientGone(err)
 }
 
-// handleFIN handles the client's FIN once all requests that preceded it have been read. With "half_close: abort", it
-// does not wait for pipelined requests.
+// handleFIN handles the client's FIN once all requests that preceded the FIN have been read. With "half_close: abort",
+// handleFIN does not wait for pipelined requests.
 func (s *ServerH1) handleFIN() {
 	if !s.finReceived || s.consuming || s.state == serverClosed {
 		return
@@ -144,8 +144,8 @@ func (s *ServerH1) servesHalfClosed() bool {
 	return l == nil || l.Config.HalfClose != config.HalfCloseAbort
 }
 
-// Expired implements loop.Expirer for the head, idle and linger timeouts. While an exchange is running, only its own
-// timer applies.
+// Expired implements loop.Expirer for the head, idle and linger timeouts. While an exchange is running, only the
+// exchange's timer applies.
 func (s *ServerH1) Expired(*loop.Timer) {
 	switch {
 	case s.Req != nil && s.Req.exchange != nil:
@@ -153,7 +153,7 @@ func (s *ServerH1) Expired(*loop.Timer) {
 		s.thread.Loop.Set(&s.timer, s.thread.headTimeout(s.client), s)
 	case s.state == serverHead && s.Req != nil && s.Req.headTimed:
 		s.reject(&l7.Error{Status: 408, Source: l7.FromClient, Reason: lb.ClientTimeout})
-	case s.Transport.Buffered() > 0: // the client is still reading; the loop closes the connection if it is too slow
+	case s.Transport.Buffered() > 0: // the client is still reading; the loop closes the connection if the client is too slow
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)
 	case s.state == serverLinger && s.thread.keepLingering(s.Transport, &s.lingerRounds):
 		s.thread.Loop.Set(&s.timer, s.thread.Server.Timeouts.Linger, s)

@@ -57,8 +57,8 @@ func (s *ServerH1) chooseFraming(out *h1.EncodeOptions, res *l7.Response, end bo
 	req.framing, req.bodyLeft = out.Framing, out.Length
 }
 
-// decideClose reports whether the connection closes after this response, either because the client or the proxy wants
-// that, or because the rest of the request will not be read. A drain first lets a multi-step authentication complete.
+// decideClose reports whether the connection closes after this response. It closes if the client or the proxy wants to
+// close it, or if the rest of the request will not be read. A drain first lets a multi-step authentication complete.
 func (s *ServerH1) decideClose(res *l7.Response) bool {
 	last := s.finReceived && s.pipeline == nil && !s.consuming
 	signsIn := s.owner.HasBound && httpfield.ContinuesAuthentication(res.Status, res.Header)
@@ -121,9 +121,9 @@ func (s *ServerH1) ResumeBody() {
 	s.resumeReading()
 }
 
-// Buffered implements engine.Downstream. As soon as the kernel accepts no more bytes, it reports more than
-// engine.HighWater, so that the exchange pauses the backend. Anything read from the backend after that would have to be
-// buffered.
+// Buffered implements engine.Downstream. As soon as the kernel accepts no more bytes, Buffered reports more than
+// engine.HighWater, so that the exchange pauses the backend. Without the pause, everything read from the backend would
+// have to be buffered.
 func (s *ServerH1) Buffered() int {
 	n := s.Transport.Buffered()
 	if n > 0 && s.Transport.Blocked() {

@@ -9,9 +9,9 @@ import (
 )
 
 // Some clients, including httpx, fail every request in progress on a connection when GOAWAY arrives, even a request
-// whose response has begun. So a draining connection waits for a moment without streams. It waits for at most half of
-// the drain time. The GOAWAY then follows the last response in the same write. If it were sent later, it could race
-// with the next request, which those clients would lose.
+// whose response has begun. So a draining connection waits until it has no open streams, for at most half of the drain
+// time. The GOAWAY then follows the last response in the same write. A later GOAWAY could race with the next request,
+// and those clients would lose that request.
 //
 // A client with many concurrent tasks may always have a stream open. After the first half of
 // the drain time, the connection therefore withholds the end of each response until all
@@ -19,9 +19,9 @@ import (
 // are then sent in the same write as the GOAWAY.
 //
 // Node.js's fetch needs the opposite order. It starts the next request as soon as it has read the end of a response,
-// and fails that request if GOAWAY follows in the same read. So on its connections the proxy starts withholding the
-// ends at once, and sends a PING. The acknowledgement shows that the client has read all earlier ends. GOAWAY is then
-// sent before the withheld ends.
+// and fails that request if GOAWAY follows in the same read. So for such a client the proxy starts withholding the ends
+// at once, and sends a PING. The acknowledgement shows that the client has read all earlier ends. GOAWAY is then sent
+// before the withheld ends.
 
 // needsGoawayFirst reports whether this client needs GOAWAY before the ends of responses. It decides from the
 // listener's goaway setting and the header of the connection's first request.
@@ -93,7 +93,7 @@ func (c *ServerH2) holdEnds(now time.Duration) {
 	c.conn.HoldEnds(true)
 }
 
-// readyForGoaway reports whether the ends of responses need no longer be withheld. That is when all responses are
+// readyForGoaway reports whether the withheld ends of responses can now be sent. They can when all responses are
 // complete or, with goawayFirst, when the client has acknowledged the PING.
 func (c *ServerH2) readyForGoaway() bool {
 	if c.EndsHeldUntil == 0 || c.conn.GoingAway() {

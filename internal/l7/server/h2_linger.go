@@ -10,8 +10,8 @@ import (
 // free for new requests.
 const MaxLingeringStreams = 50
 
-// linger discards the rest of a request whose response is complete. The client gets flow
-// control credit for it, so that its other streams continue.
+// linger discards the rest of a request whose response is complete. The client gets flow control credit for the
+// discarded bytes, so that its other streams continue.
 //
 // RFC 9113 (section 8.1) allows a server to send RST_STREAM with NO_ERROR after such a response. But curl before
 // version 8 loses the response if the response and the reset arrive in one read. httpx loses the response if the reset

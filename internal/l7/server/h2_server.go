@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ServerH2 is a client's HTTP/2 connection. Its streams implement engine.Downstream. conn collects their output, which
-// is written once at the end of each loop iteration.
+// ServerH2 is a client's HTTP/2 connection. Its streams implement engine.Downstream. The conn field collects the
+// streams' output, which is written once at the end of each loop iteration.
 type ServerH2 struct {
 	transport loop.Transport
 	thread    *Thread
@@ -32,7 +32,7 @@ type ServerH2 struct {
 	goawayFirst    bool          // GOAWAY must precede the ends of responses, see h2_drain.go
 	idleSince      time.Duration // when the last stream ended
 	goawayBy       time.Duration // when GOAWAY is due; 0 unless the connection is draining
-	// EndsHeldUntil is the time until which a drain withholds the ends of responses, or 0 if it does not. See
+	// EndsHeldUntil is the time until which a drain withholds the ends of responses, or 0 if no ends are withheld. See
 	// h2_drain.go.
 	EndsHeldUntil time.Duration
 	// partialSince is when an incomplete frame, header section or preface began to arrive, or -1 if there is none.
@@ -52,12 +52,12 @@ type ServerH2 struct {
 }
 
 // maxActiveRequests bounds a connection's exchanges, including those that have responded but whose Log phases are still
-// running. A connection with many open streams may exceed it, as long as at most maxActiveRequests/2 exchanges have
-// outlived their streams.
+// running. A connection with many open streams may exceed this bound, as long as at most maxActiveRequests/2 exchanges
+// have outlived their streams.
 const maxActiveRequests = 200
 
 // maxReadH2 bounds the size of a read, because parsing thousands of small frames would delay other connections. Body
-// data is cheap to parse, so the next read may always be twice as large as the body data in the last one.
+// data is cheap to parse, so a read may always be twice as large as the body data in the previous read.
 const maxReadH2 = 64 << 10
 
 // serveH2 serves HTTP/2 on a transport. seen holds the bytes that were already read.
@@ -122,8 +122,8 @@ func (c *ServerH2) RunLater() {
 	c.flush()
 }
 
-// flush passes output to the transport as long as the kernel accepts it. It pauses reading
-// from a client that causes more output than it reads, and closes a finished connection.
+// flush passes output to the transport as long as the kernel accepts more. If the client causes more output than it
+// reads, flush pauses reading from the client. flush also closes a finished connection.
 func (c *ServerH2) flush() {
 	if c.state != serverOpen {
 		return
@@ -161,8 +161,8 @@ func (c *ServerH2) flush() {
 	}
 }
 
-// pace renews the codec's send allowance if that does not cover n bytes. The allowance releases only as much data as
-// the kernel will send soon. The rest stays in the streams, where more urgent data can still overtake it.
+// pace renews the codec's send allowance if the allowance does not cover n bytes. The allowance releases only as much
+// data as the kernel will send soon. The rest stays in the streams, where more urgent data can still overtake it.
 func (c *ServerH2) pace(n int) {
 	if !c.conn.Allows(n) && !c.awaitsRefill {
 		c.conn.Allow(c.transport.Pace())
@@ -172,8 +172,8 @@ func (c *ServerH2) pace(n int) {
 // Writable implements loop.User. It flushes later, because the rest of this loop iteration may bring more urgent data.
 func (c *ServerH2) Writable() { c.scheduleFlush() }
 
-// Ended implements loop.User. After a FIN the client cannot extend the window, so its
-// responses end as well.
+// Ended implements loop.User. After a FIN the client cannot extend the flow control window, so the responses in
+// progress end as well.
 func (c *ServerH2) Ended(err error) {
 	c.conn.Fail(err)
 	c.closeNow()
@@ -281,8 +281,7 @@ func (c *ServerH2) Closed(s *h2.Stream, err error) {
 	st.exchange.ClientFailed(streamError(err))
 }
 
-// Refused implements h2.Handler: the codec has reset the request, which is logged like any
-// other.
+// Refused implements h2.Handler: the codec has reset the request. The request is logged like any other.
 func (c *ServerH2) Refused(_ uint32, h *h2.Head, err *h2.StreamError) {
 	st := c.newStream()
 	_ = st.build(h, l7.HTTP20, c.client)
@@ -302,7 +301,7 @@ func (c *ServerH2) newStream() *StreamH2 {
 	return st
 }
 
-// recycle returns a stream to the free list when nothing refers to it.
+// recycle returns a stream to the free list when nothing refers to the stream any more.
 func (c *ServerH2) recycle(st *StreamH2) {
 	c.activeRequests--
 	c.thread.streams.Put(st)
@@ -339,7 +338,7 @@ func (c *ServerH2) setTimer() {
 func (c *ServerH2) Expired(*loop.Timer) {
 	now := c.thread.Loop.Now()
 	switch {
-	// The client is still reading; the loop closes the connection if it is too slow.
+	// The client is still reading; the loop closes the connection if the client is too slow.
 	case c.state == serverLinger && c.transport.Buffered() > 0:
 		c.thread.Loop.Set(&c.timer, c.thread.Server.Timeouts.Linger, c)
 		return
@@ -373,9 +372,9 @@ func (c *ServerH2) newlyAcked() int64 {
 	return int64(max(0, before-c.unacked))
 }
 
-// stillReads reports whether the client is still reading the last output at limits.body_rate or faster, and resets the
-// linger count. The socket must stay open meanwhile, because the client's WINDOW_UPDATE frames would make a closed
-// socket send a reset.
+// stillReads reports whether the client is still reading the last output at limits.body_rate or faster. It also resets
+// lingerRounds. The socket must stay open while the client reads, because a closed socket would answer the client's
+// WINDOW_UPDATE frames with a reset.
 func (c *ServerH2) stillReads() bool {
 	c.lingerRounds = 0
 	return c.newlyAcked() >= c.thread.Loop.MinBytes(lingerLongest) && c.unacked > 0
@@ -410,7 +409,7 @@ func (c *ServerH2) dropStalled(now time.Duration) {
 	c.conn.Each(func(s *h2.Stream) {
 		st := s.Owner.(*StreamH2)
 		share := ackedShare
-		if s.HasWindow() { // it may wait behind more urgent streams
+		if s.HasWindow() { // the stream may be waiting behind more urgent streams
 			share += max(0, sentShare-(s.Sent()-st.lastSent))
 		}
 		st.progressMark -= share
@@ -476,9 +475,9 @@ func (c *ServerH2) startLinger() {
 // goawayTimeout is how long a client may take to react to the end of its connection.
 const goawayTimeout = 5 * time.Second
 
-// awaitsClose reports whether a draining connection stays open because the client has not
-// closed it. The client may be sending a request. A RST would make it lose the GOAWAY,
-// which says that the request was not processed.
+// awaitsClose reports whether a draining connection stays open until the client closes it. The proxy waits because the
+// client may be sending a request. Closing would then cause a RST, and the client would lose the GOAWAY that says that
+// the request was not processed.
 func (c *ServerH2) awaitsClose() bool {
 	return c.thread.Draining && time.Duration(c.lingerRounds)*c.thread.Server.Timeouts.Linger < goawayTimeout
 }

@@ -23,7 +23,7 @@ type StreamH2 struct {
 	progressMark int64 // stream.Sent() when the stream was last fast enough
 	lastSent     int64 // stream.Sent() at the last check
 	stalledSince time.Duration
-	noWindow     bool // it began without a window
+	noWindow     bool // the stream began without a flow control window
 	// backlogged is set if a lot of data was queued since the queue was last empty. The backend then probably has more
 	// to send.
 	backlogged bool
@@ -40,7 +40,7 @@ func (st *StreamH2) Reset() {
 // link makes st the owner of the codec's stream s.
 func (st *StreamH2) link(s *h2.Stream) { st.stream, s.Owner = s, st }
 
-// unlink undoes link when the codec's stream ends, because the two are recycled at different times.
+// unlink undoes link when the codec's stream ends, because that stream and st are recycled at different times.
 func (st *StreamH2) unlink() {
 	st.Conn.sentByEnded += st.stream.Sent() - st.lastSent
 	st.stream.Owner, st.stream = nil, nil
@@ -81,8 +81,7 @@ func (st *StreamH2) SendHead(res *l7.Response, end bool) {
 	st.Conn.scheduleFlush()
 }
 
-// writeHead begins the header section of a response and reports whether it has a Date
-// field.
+// writeHead begins the header section of a response, and reports whether the section has a Date field.
 func (c *ServerH2) writeHead(s *h2.Stream, status int, h l7.Header) (dated bool) {
 	c.conn.BeginHead(s)
 	c.conn.Field(":status", statusText(status))
@@ -140,9 +139,9 @@ func (st *StreamH2) ResumeBody() {
 	}
 }
 
-// Buffered implements engine.Downstream. As soon as the stream's window is exhausted, it reports more than
-// engine.HighWater, so that the exchange pauses the backend. That keeps memory low when a client opens many streams and
-// does not read.
+// Buffered implements engine.Downstream. As soon as the stream's window is exhausted, Buffered reports more than
+// engine.HighWater, so that the exchange pauses the backend. The pause keeps memory use low when a client opens many
+// streams and does not read.
 func (st *StreamH2) Buffered() int {
 	if st.stream == nil {
 		return 0
@@ -163,8 +162,8 @@ func (st *StreamH2) Room() int {
 	return st.Conn.conn.Room(st.stream, st.Conn.transport.Room())
 }
 
-// CountAsReset counts a cancelled request against the limit on resets. It defers that to the end of the loop iteration,
-// because exceeding the limit ends all streams.
+// CountAsReset counts a cancelled request against the limit on resets. The counting is deferred to the end of the loop
+// iteration, because exceeding the limit ends all streams.
 func (st *StreamH2) CountAsReset() {
 	st.Conn.unreportedResets++
 	st.Conn.scheduleFlush()
@@ -187,7 +186,7 @@ func (st *StreamH2) resetStream(code h2.ErrCode) {
 	}
 }
 
-// Done implements engine.Downstream. Queued bytes are still sent, and Closed is called after that.
+// Done implements engine.Downstream. Queued bytes are still sent, and Closed is called afterwards.
 func (st *StreamH2) Done() {
 	st.exchange = nil
 	st.stalledSince = st.Conn.thread.Loop.Now()

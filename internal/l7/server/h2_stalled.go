@@ -10,10 +10,10 @@ import (
 
 // A stream is stalled if its client opened it without a window, or has read none of the response since the last call to
 // dropStalled. A stalled stream occupies a backend connection and up to 3 MiB of the kernel's TCP memory. The whole
-// host has only about 2 GiB of that memory. Yet a hundred such streams cost the client only one connection and a
-// kilobyte. So if a thread has many stalled streams, clients that already have some get no new streams.
+// host has only about 2 GiB of TCP memory. Yet a hundred such streams cost the client only one connection and a
+// kilobyte. So if a thread has many stalled streams, clients that already have stalled streams get no new streams.
 const (
-	MaxStalledStreams   = 128 // per thread; above it MaxStalledPerClient applies
+	MaxStalledStreams   = 128 // per thread; beyond this number, MaxStalledPerClient applies
 	MaxStalledPerClient = 4
 )
 
@@ -29,11 +29,10 @@ func (c *ServerH2) reportStalled() {
 	c.reportedStalled = n
 }
 
-// overStalledLimit reports whether the client has too many stalled streams for a new
-// request.
+// overStalledLimit reports whether the client has so many stalled streams that a new request must be refused.
 func (c *ServerH2) overStalledLimit() bool { return c.thread.overStalledLimit(c.reportedStalled) }
 
-// overStalledLimit reports whether an HTTP/2 or HTTP/3 client with n stalled streams must be refused new ones.
+// overStalledLimit reports whether an HTTP/2 or HTTP/3 client with n stalled streams must be refused new streams.
 func (t *Thread) overStalledLimit(n int) bool {
 	return n >= MaxStalledPerClient && t.StalledStreams >= MaxStalledStreams
 }

@@ -23,8 +23,8 @@ type alternatives struct {
 // advertiseTime is how long clients may remember that a listener serves HTTP/3.
 const advertiseTime = time.Hour
 
-// missing returns the Alt-Svc value to add to a response from this listener, or "". A response that already has one
-// keeps it, because clients may reach the listener on another port.
+// missing returns the Alt-Svc value to add to a response from this listener, or "". A response that already has an
+// Alt-Svc field keeps it, because clients may reach the listener on another port.
 func (a *alternatives) missing(listener string, h l7.Header) string {
 	texts := a.texts.Load()
 	if texts == nil || h.Has("alt-svc") {
@@ -44,8 +44,8 @@ func (a *alternatives) add(listener string, port uint16) {
 	a.set(listener, `h3=":`+strconv.Itoa(int(port))+`"; ma=`+strconv.Itoa(int(advertiseTime/time.Second)))
 }
 
-// remove counts the end of a socket. withdrawn is set if the configuration no longer enables HTTP/3, in which case
-// clients are told to forget it.
+// remove counts the end of a socket. withdrawn is set if the configuration no longer enables HTTP/3. Clients are then
+// told to forget the earlier Alt-Svc value.
 func (a *alternatives) remove(listener string, withdrawn bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -18,11 +18,12 @@ import (
 	"github.com/cirque-lb/lb/internal/quicid"
 )
 
-// listenerH3 accepts a listener's HTTP/3 connections on one thread's UDP socket. Each thread has its own socket, so all of
-// a connection's packets reach the thread that serves it.
+// listenerH3 accepts a listener's HTTP/3 connections on one thread's UDP socket. Each thread has its own socket, so all
+// of a connection's packets reach the thread that serves the connection.
 type listenerH3 struct {
 	acceptor
-	// openedFor is the initial value of acceptor.listener. It never changes, so handshake goroutines may read it.
+	// openedFor is the initial value of acceptor.listener. Unlike that field, openedFor never changes, so handshake
+	// goroutines may read it.
 	openedFor string
 	fd        int
 	socket    *quic.Socket
@@ -34,7 +35,8 @@ type listenerH3 struct {
 // ConnectionIDs describes the connection IDs of a UDP socket. Packets with such an ID reach the socket
 // even after the address of a client has changed.
 type ConnectionIDs struct {
-	// Secret must be the same on all nodes. If it is empty, a random one is used, which works only for a single socket.
+	// Secret must be the same on all nodes. If it is empty, a random secret is used, which works only for a single
+	// socket.
 	Secret []byte
 	Node   uint32
 	Socket uint16
@@ -73,9 +75,9 @@ func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	return nil
 }
 
-// Leave drains the socket's connections, and closes the socket after the last one. It still serves clients whose
-// handshake has begun, or whose first packet is waiting in the socket. If other workers keep running, new clients
-// already go to those workers.
+// Leave drains the socket's connections, and closes the socket after the last connection has ended. Clients are still
+// served if their handshake has begun, or if their first packet is waiting in the socket. If other workers keep
+// running, new clients already go to those workers.
 func (a *listenerH3) Leave() {
 	if a.leaves {
 		return
@@ -129,7 +131,7 @@ func (a *listenerH3) configFor(hello *tls.ClientHelloInfo) (*tls.Config, error) 
 	return c, nil
 }
 
-// policyFor decides whether and how to accept a handshake. The limits are checked again once it completes.
+// policyFor decides whether and how to accept a handshake. The limits are checked again once the handshake completes.
 func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 	p := a.thread.Server
 	v := p.View.Load()

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ServerH3 is a client's HTTP/3 connection. Its streams implement engine.Downstream. Package quic delivers their data
-// on the thread's loop and sends their output.
+// ServerH3 is a client's HTTP/3 connection. Its streams implement engine.Downstream. Package quic delivers the streams'
+// input on the thread's loop, and sends their output.
 type ServerH3 struct {
 	Conn      *quic.Conn
 	listener  *listenerH3
@@ -58,7 +58,7 @@ const (
 // These limits on a client match those for HTTP/2.
 const (
 	MaxResetsH3  = 100  // malformed or rejected streams within 10 s
-	MaxControlH3 = 1000 // burst of frames without content; a tenth of it is refilled per second
+	MaxControlH3 = 1000 // burst of frames without content; a tenth of the burst is refilled per second
 	// Each request allows the client this many more frames without content, because browsers use such frames to set and
 	// change priorities.
 	controlPerRequestH3 = 4
@@ -87,7 +87,7 @@ func (t *Thread) serveH3(conn *quic.Conn, a *listenerH3, cl *Client) {
 func (c *ServerH3) Opened(s *quic.Stream) {
 	if s.Unidirectional() {
 		s.SetUser(&ControlH3{Conn: c, stream: s, parser: h3.Control{OnPriority: c.updatePriority}})
-		c.countResets(1) // a client needs only three; the server cancels any others
+		c.countResets(1) // a client needs only three unidirectional streams; the server cancels any others
 		return
 	}
 	now := c.thread.Loop.Now()
@@ -124,7 +124,7 @@ func (c *ServerH3) noteAddress() {
 		return
 	}
 	if peer.Addr() != c.client.addr {
-		// If the new address has reached limits.per_client, the connection still counts for the old one.
+		// If the new address has reached limits.per_client, the connection keeps counting against the old address.
 		p := c.client.Server
 		v := p.View.Load()
 		if use, ok := p.counts.acquireClient(v.ClientNetwork(peer.Addr()), v.ClientLimit(peer.Addr())); ok {
@@ -244,8 +244,8 @@ func (c *ServerH3) stillSends() bool {
 	sent := c.Conn.Sent()
 	c.quietChecks++
 	// Retransmissions become rare while a client is unreachable, so unacknowledged output counts as sending too. But
-	// the threshold must be above the size of a GOAWAY and an MTU probe. If those counted, every client that has left
-	// without closing would hold up the drain.
+	// the threshold must be above the size of a GOAWAY and an MTU probe. If these two packets counted as sending, every
+	// client that has left without closing would hold up the drain.
 	if sent-c.Sent >= FullPacketH3 && c.Sent > 0 || c.Conn.InFlight() >= 2*FullPacketH3 {
 		c.quietChecks = 0
 	}
@@ -260,8 +260,8 @@ const (
 	minContentH3 = 4
 )
 
-// checkPackets closes the connection during a flood of frames that only the transport sees, such as
-// PING and PATH_CHALLENGE.
+// checkPackets closes the connection if the client floods it with frames that only the transport sees, such as PING and
+// PATH_CHALLENGE.
 func (c *ServerH3) checkPackets() {
 	packets, content := c.Conn.Traffic()
 	if packets-c.Packets > MaxPacketsH3+(content-c.content)/minContentH3 {
@@ -281,7 +281,8 @@ func (c *ServerH3) dropStalled() {
 	}
 }
 
-// sentShare returns what each waiting stream would have sent since the last check if all had got equal shares.
+// sentShare returns how many bytes each waiting stream would have sent since the last check if all these streams had
+// got equal shares.
 func (c *ServerH3) sentShare() int64 {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0

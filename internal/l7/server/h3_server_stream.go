@@ -30,17 +30,17 @@ type streamH3 struct {
 
 	gone           bool // the stream has ended
 	began          bool // the head was received
-	Delayed        bool // its exchange has not been started yet; see mayEndSoon
+	Delayed        bool // the stream's exchange has not been started yet; see mayEndSoon
 	inputEnded     bool
 	outputEnded    bool // the response is complete, but may not be sent yet
 	flushScheduled bool // RunLater is due
 	outputWaited   bool // output was waiting at the last check
-	stalled        bool // it counts in c.stalledStreams
+	stalled        bool // the stream counts in ServerH3.stalledStreams
 
 	timer    loop.Timer // runs while Delayed is set
 	openedAt time.Duration
-	// checkedAt is when the current measurement of the client's read rate began. While lingering, it is the time of the
-	// last input.
+	// checkedAt is when the current measurement of the client's read rate began. While the stream lingers, checkedAt is
+	// the time of the last input instead.
 	checkedAt    time.Duration
 	progressMark int64 // stream.Sent() at checkedAt
 	lastSent     int64 // stream.Sent() at the last check
@@ -172,7 +172,7 @@ func (st *streamH3) start(end bool) {
 	st.exchange.Begin(&st.request, end || st.tunnel != httpmsg.NoTunnel)
 }
 
-// fail ends the exchange, which may not have begun, without a response.
+// fail ends the exchange without a response. The exchange need not have begun.
 func (st *streamH3) fail(e *l7.Error) {
 	if st.Delayed {
 		st.Delayed = false
@@ -210,8 +210,8 @@ func (st *streamH3) receiveTrailers(fields []h2.Field) {
 	st.exchange.RequestTrailers(h)
 }
 
-// malformed ends a request that violates the protocol, and also the connection if its other streams are affected. h
-// holds as much of the head as was parsed. It is nil if the head was received earlier, or is unreadable.
+// malformed ends a request that violates the protocol. It also ends the connection if other streams are affected. h
+// holds as much of the head as was parsed. h is nil if the head was received earlier, or is unreadable.
 func (st *streamH3) malformed(h *h2.Head, err error) {
 	c := st.conn
 	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadFraming, Err: err}
@@ -272,7 +272,7 @@ func (st *streamH3) scheduleFlush() {
 	}
 }
 
-// RunLater implements loop.Runner. It sends the output of this loop iteration, and ends the stream if its whole
+// RunLater implements loop.Runner. It sends the output of this loop iteration, and ends the stream if the whole
 // response has been sent.
 func (st *streamH3) RunLater() {
 	st.flushScheduled = false
@@ -292,15 +292,15 @@ func (st *streamH3) RunLater() {
 // finish ends a stream whose response was sent.
 func (st *streamH3) finish() {
 	if !st.inputEnded {
-		// Tell the client that it may stop sending. It keeps the response (RFC 9114, section 4.1).
+		// Tell the client that it may stop sending. The client still keeps the response (RFC 9114, section 4.1).
 		st.stream.StopReading(uint64(h3.NoError))
 	}
 	st.gone = true
 	st.conn.remove(st)
 }
 
-// linger begins to discard the rest of a request whose response is complete, and reports whether the
-// limits permit that. Chromium reads the response only after it has sent its whole request.
+// linger begins to discard the rest of a request whose response is complete, and reports whether the limits permit
+// lingering. Lingering is needed because Chromium reads the response only after it has sent its whole request.
 func (st *streamH3) linger() bool {
 	lingering := 0
 	for _, other := range st.conn.Streams {
@@ -332,8 +332,9 @@ func (st *streamH3) reset(code h3.ErrCode) {
 	}
 }
 
-// check ends the stream if the client does not complete the head, reads too slowly, or is silent
-// while the stream lingers. A stream that waits behind more urgent ones counts as having sent share bytes.
+// check ends the stream if the client does not complete the head, reads too slowly, or is silent while the stream
+// lingers. If the stream waits behind more urgent streams, it is credited with the number of bytes in share, as if it
+// had sent them.
 func (st *streamH3) check(now time.Duration, share int64) {
 	sent := st.stream.Sent() - st.lastSent
 	st.lastSent += sent
@@ -420,7 +421,7 @@ func (st *streamH3) SendHead(res *l7.Response, end bool) {
 	st.endHead(end)
 }
 
-// writeHead begins the header section of a response and reports whether it has a Date field.
+// writeHead begins the header section of a response, and reports whether the section has a Date field.
 func (st *streamH3) writeHead(status int, h l7.Header) (dated bool) {
 	encoder := st.conn.thread.H3.encoder
 	encoder.Begin()
@@ -482,8 +483,8 @@ func (st *streamH3) Room() int {
 
 func (st *streamH3) ServedBefore() bool { return st.conn.responseRead }
 
-// CountAsReset counts a cancelled request against the limit on resets. It defers that to the end of the loop iteration,
-// because exceeding the limit ends all streams.
+// CountAsReset counts a cancelled request against the limit on resets. The counting is deferred to the end of the loop
+// iteration, because exceeding the limit ends all streams.
 func (st *streamH3) CountAsReset() {
 	st.conn.unreportedResets++
 	st.conn.thread.Loop.Later(st.conn)

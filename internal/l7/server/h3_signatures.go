@@ -11,9 +11,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// limitSignatures makes each handshake that uses c hold a permit from slots while it computes its signature, because
-// hundreds of runnable handshakes would delay the loops. It does not use Engine.Handshakes, because forged packets
-// could fill that queue and lock out TCP clients. Package quic bounds the number of waiting handshakes.
+// limitSignatures makes each handshake that uses c hold a permit from slots while the signature is computed, because
+// hundreds of runnable handshakes would delay the loops. Engine.Handshakes is not used for this, because forged packets
+// could fill its queue and lock out TCP clients. Package quic bounds the number of waiting handshakes.
 func limitSignatures(c *tls.Config, slots *fairshare.Gate) {
 	find := c.GetCertificate
 	c.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {

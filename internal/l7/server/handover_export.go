@@ -31,8 +31,9 @@ type boundClient struct {
 	released bool
 }
 
-// move passes a client's group to the receiver, unless the returned group has an obstacle. All steps that depend on a
-// configuration or a filter run before the first change, so the group is still intact if one of them panics.
+// move passes a client's group to the receiver, and returns the group. A group that has an obstacle is not passed on.
+// All steps that depend on a configuration or a filter run before anything is changed, so the group is still intact if
+// such a step panics.
 func (s *scan) move(conn ClientConn, findsAll bool) (g *group) {
 	t := s.thread
 	if t.followed != t.Engine.View.Load().Snapshot { // the clients may be assigned to other listeners in the next loop iteration
@@ -66,8 +67,8 @@ func (srv *Server) contain(name string, step func() error) error {
 	return err
 }
 
-// copyExchanges starts building the exported state of a group that has no obstacle, by copying its exchanges. It
-// changes nothing.
+// copyExchanges starts building a group's exported state by copying the group's exchanges. The group must have no
+// obstacle, and is not changed.
 func (t *Thread) copyExchanges(g *group) *handover.Group {
 	bound := &binding{
 		view: t.Engine.View.Load(), followed: t.followed, thread: t, clients: make([]boundClient, len(g.clients)), bytes: int64(g.bytes),
@@ -153,7 +154,7 @@ func (s *ServerH1) export(c *handover.Client) {
 	c.H1, c.Socket = h, handover.Detach(s.Transport)
 	s.state = serverClosed
 	if h.Current != nil {
-		s.Req = nil // the exchange still points into it, so leave it to the garbage collector
+		s.Req = nil // the exchange still points into the request state, so leave that state to the garbage collector
 	}
 	s.unregister()
 }

@@ -16,23 +16,24 @@ import (
 type movable interface {
 	ClientConn
 	// obstacle returns what prevents export now, ignoring the connection's exchanges. It also returns the handover
-	// formats that the exported state needs, and its estimated size in bytes.
+	// formats that the exported state needs, and the state's estimated size in bytes.
 	obstacle() (handover.Obstacle, handover.Formats, int)
-	// exchanges returns its requests in progress.
+	// exchanges returns the connection's requests in progress.
 	exchanges() []*engine.Exchange
 	// export fills in c's socket and protocol state, and removes the connection from the thread.
 	export(c *handover.Client)
 }
 
 // group is a set of client and backend connections that must move together, because exchanges link them. For example,
-// two clients whose requests share one HTTP/2 backend connection form a group. It holds only the part explored so far.
+// two clients whose requests share one HTTP/2 backend connection form a group. The struct holds only the part of the
+// group that has been explored so far.
 type group struct {
 	clients  []movable
 	backends []engine.BackendConn
 	links    []link
 	needs    handover.Formats
 	bytes    int   // estimated size of the state
-	shares   []int // each client's part of bytes, including its exchanges
+	shares   []int // each client's share of the bytes field, including the client's exchanges
 
 	obstacle handover.Obstacle // why the group cannot move, as seen from its first client
 	culprits []culprit
@@ -50,8 +51,8 @@ type culprit struct {
 	serial   uint64
 }
 
-// explore finds a client's group, and whether it can move now. It stops at the first obstacle, unless findsAll asks for
-// all culprits.
+// explore finds a client's group, and determines whether the group can move now. The search stops at the first
+// obstacle, unless findsAll asks for all culprits.
 func (t *Thread) explore(first ClientConn, reads handover.Formats, blocked map[engine.BackendConn]bool, findsAll bool) *group {
 	g := new(group)
 	g.obstacle = g.addClient(t, first)
@@ -109,7 +110,8 @@ func (g *group) addClient(t *Thread, conn ClientConn) handover.Obstacle {
 	return o
 }
 
-// addExchange adds one of a client's exchanges, its backend connection, and the other clients that use that connection.
+// addExchange adds one of a client's exchanges, the exchange's backend connection, and the other clients that use that
+// connection.
 func (g *group) addExchange(t *Thread, x *engine.Exchange, client int, blocked map[engine.BackendConn]bool) handover.Obstacle {
 	o, b := x.Obstacle(g.clients[client].clientInfo().Listener)
 	if o != handover.None {
@@ -167,7 +169,7 @@ func clientOf(x *engine.Exchange) movable {
 
 func (g *group) blame(x *engine.Exchange) { g.culprits = append(g.culprits, culprit{x, x.Serial}) }
 
-// isHeld reports whether the group has culprits, and also an exchange that could move if they were gone.
+// isHeld reports whether the group has culprits, and also an exchange that could move if the culprits were gone.
 func (g *group) isHeld() bool {
 	return len(g.culprits) > 0 && slices.ContainsFunc(g.links, func(l link) bool {
 		return !slices.Contains(g.culprits, culprit{l.exchange, l.exchange.Serial})
@@ -182,8 +184,8 @@ func (g *group) cutCulprits() {
 	}
 }
 
-// checkListener returns why the named listener in v cannot continue a connection, or nil if it can. Connections survive
-// upgrades, so this check is what finally stops a client whose certificate has expired.
+// checkListener returns why the named listener in v cannot continue a connection, or nil if the listener can.
+// Connections survive upgrades, so this check is what finally stops a client whose certificate has expired.
 func checkListener(v *engine.View, name string, security *tlsconn.Security, isHTTP bool) error {
 	l := v.Listeners[name]
 	switch {

@@ -122,7 +122,7 @@ func (srv *Server) Reclaim(g *handover.Group, rejected bool) {
 		o = handover.Rejected
 	}
 	srv.endTransit(g)
-	t := g.Binding.(*binding).thread // use the exporting thread; another may still be on an earlier configuration
+	t := g.Binding.(*binding).thread // use the exporting thread, because another thread may still be on an earlier configuration
 	t.Loop.Post(func() { t.adopt(g, o) })
 }
 
@@ -264,7 +264,7 @@ func (t *Thread) adoptRelay(from *handover.Client, c *Client, v *engine.View, b 
 	return p
 }
 
-// adoptExchanges imports a group's exchanges and backend connections, and links them to its clients.
+// adoptExchanges imports a group's exchanges and backend connections, and links them to the group's clients.
 func (t *Thread) adoptExchanges(g *handover.Group, clients []movable, places []engine.Place) []*engine.Exchange {
 	all := make([]*engine.Exchange, len(g.Exchanges))
 	carried, states := make([][]*engine.Exchange, len(g.Backends)), make([][]*handover.Exchange, len(g.Backends))

@@ -62,7 +62,8 @@ func (srv *Server) countLingering() (h stats.Handover) {
 	return h
 }
 
-// reasonToLinger returns why a connection is staying in this process, or None if it is about to move or close.
+// reasonToLinger returns why a connection is staying in this process, or None if the connection is about to move or
+// close.
 func (t *Thread) reasonToLinger(conn ClientConn) handover.Obstacle {
 	idle, client := false, conn.clientInfo()
 	switch c := conn.(type) {

@@ -12,8 +12,8 @@ import (
 // A connection is not served between its export and its import. To keep that pause short, a thread detaches groups only
 // while the process has fewer than maxInTransit sockets in transit. All other clients are served meanwhile. Each thread
 // walks through its clients, and repeats the walk at growing intervals for the clients that could not move.
-//
-// A client that may still move is not asked to leave. The scan releases a client to the drain if the client's obstacle
+// A client that may still move is not asked to leave. The scan releases a client to the drain if the client has a
+// lasting obstacle, or when half of the drain time is over. A released client can still move.
 // is a lasting one, or when half of the drain time is over. A released client can still move.
 
 const (
@@ -24,8 +24,8 @@ const (
 	// If a group still cannot move after retireAfter, its shared backend connections get no new requests. The requests
 	// that hold a group back are mostly short, so the group soon breaks up into smaller groups.
 	retireAfter = time.Second
-	// A request that keeps other connections from moving is cut when the process has only lastCall left before it
-	// exits.
+	// A request that keeps other connections from moving is aborted when the time left until the process exits falls to
+	// lastCall.
 	lastCall = 2 * time.Second
 )
 
@@ -42,13 +42,13 @@ type scan struct {
 	retires  bool        // this pass is the first one after retireAfter
 	retired  bool        // the pass that retires backend connections is over
 
-	// blocked holds the backend connections whose group could not move in this pass, so that a large group is not
-	// explored again from each of its clients.
+	// blocked holds the backend connections whose group could not move in this pass. It keeps the scan from exploring a
+	// large group again from each of the group's clients.
 	blocked map[engine.BackendConn]bool
 }
 
-// standing packs two values into one byte, because Client has no more to spare: the obstacle from the last attempt to
-// move the client, and the bit released.
+// standing packs two values into one byte, because Client has no room for more. The values are the obstacle from the
+// last attempt to move the client, and the flag named released.
 type standing uint8
 
 // released is set once the worker's drain applies to the client.
@@ -89,7 +89,7 @@ func (srv *Server) EndExport() {
 	})
 }
 
-// awaitsHandover reports whether the worker's drain spares a client for now, because it may still move.
+// awaitsHandover reports whether the worker's drain spares a client for now, because the client may still move.
 func (t *Thread) awaitsHandover(c *Client) bool { return t.scan.give != nil && !c.isReleased() }
 
 // release applies the worker's drain to a client, unless that has already happened.
@@ -113,8 +113,8 @@ func (s *scan) Expired(*loop.Timer) {
 	s.run()
 }
 
-// run continues the pass. It walks the list backwards, which misses no client, because a removed client is replaced by
-// the last one.
+// run continues the pass. It walks the client list backwards. That order misses no client, because the last client in
+// the list takes the place of a removed client.
 func (s *scan) run() {
 	t := s.thread
 	if s.give == nil || s.reads == 0 || s.timer.Armed() {
@@ -132,7 +132,7 @@ func (s *scan) run() {
 		}
 		s.waits.Store(true)
 		if !t.Server.hasRoomInTransit() {
-			return // landed continues the pass
+			return // endTransit continues the pass
 		}
 		s.waits.Store(false)
 		s.next--
@@ -141,7 +141,7 @@ func (s *scan) run() {
 	t.Loop.Post(s.run)
 }
 
-// visit moves a client's group, or records why it stays.
+// visit moves a client's group, or records why the group stays.
 func (s *scan) visit(conn ClientConn) {
 	t, c := s.thread, conn.clientInfo()
 	if c.obstacle().IsLasting() {

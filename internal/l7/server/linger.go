@@ -7,9 +7,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 )
 
-// lingerBudget limits how long the proxy reads the rest of a request after its response.
-// Many clients send their whole request before they read. A close with unread bytes would
-// send a RST, and the client could lose the response.
+// lingerBudget limits how long the proxy keeps reading a request after the response is complete. The proxy keeps
+// reading because many clients send their whole request before they read. A close with unread bytes would send a RST,
+// and the client could lose the response.
 //
 // Lingering ends after a silence of timeouts.linger, after a total time of limits.linger, or if the client sends more
 // slowly than limits.body_rate. It ends earlier while connections or memory are short.
@@ -66,8 +66,8 @@ func (c *Client) nearLimit() bool {
 	return p.Limits.Count(c.ofListener) >= l.Config.Connections-l.Config.Connections/8
 }
 
-// keepLingering reports whether a silent connection stays open because its peer has not
-// acknowledged all output yet. A close with unread bytes would discard that output.
+// keepLingering reports whether a silent connection stays open because its peer has not acknowledged all output yet.
+// Closing a socket with unread input would discard the unacknowledged output.
 func (t *Thread) keepLingering(tr loop.Transport, rounds *uint16) bool {
 	*rounds++
 	return tr.Unacked() > 0 && time.Duration(*rounds)*t.Server.Timeouts.Linger <= lingerLongest

@@ -28,7 +28,7 @@ type acceptor struct {
 	openCount *atomic.Int64  // the listener's open connections in this process
 	accepted  *atomic.Uint64 // all connections accepted for the listener, including rejected ones
 	key       uint64         // the listener's key in Server.counts
-	info      *ListenerInfo  // the last client's info, shared with later clients while it stays the same
+	info      *ListenerInfo  // the last client's info, shared with later clients whose info is equal
 }
 
 // listen starts to accept connections on fd, and owns fd from then on.
@@ -74,7 +74,7 @@ func (a *acceptor) Accepted(fd int, peer netip.AddrPort) {
 	t := a.thread
 	v := t.Engine.View.Load()
 	l := v.Listeners[a.listener]
-	if l == nil { // a new configuration has removed it
+	if l == nil { // a new configuration has removed the listener
 		t.countRejected(a.listener, lb.Draining)
 		unix.Close(fd)
 		return
@@ -133,7 +133,7 @@ func (a *acceptor) infoFor(l *engine.Listener, fd int, uses connectionUses) *Lis
 	return a.info
 }
 
-// ListenerInfo holds what a listener's clients have in common. They share it, and it never changes.
+// ListenerInfo holds what a listener's clients have in common. The clients share one ListenerInfo, which never changes.
 type ListenerInfo struct {
 	Server    *Server
 	Listener  string
@@ -144,8 +144,8 @@ type ListenerInfo struct {
 	// connection's address.
 	bind netip.AddrPort
 
-	// total and ofListener identify the entries in the node-wide connection counts. Clients can share them, because an
-	// entry stays the same while any of its connections is open.
+	// total and ofListener identify the entries in the node-wide connection counts. Clients can share these two values,
+	// because an entry stays the same while any connection that it counts is open.
 	total, ofListener quota.Use
 }
 
@@ -218,8 +218,8 @@ func (c *Client) mayUseH2() bool {
 	return l == nil || l.Config.HTTP2
 }
 
-// internalStreams is the stream limit on listeners that are not in the configuration: the one for other nodes, and
-// removed ones.
+// internalStreams is the stream limit on listeners that are not in the configuration. These are the listener for other
+// nodes, and listeners that were removed.
 const internalStreams = 100
 
 // maxStreams returns how many concurrent requests a new connection from this client may carry.
@@ -238,7 +238,7 @@ func (c *Client) closed() {
 	c.Server.clientGone()
 }
 
-// OpenCounter returns the counter of a listener's connections. It survives reloads.
+// OpenCounter returns the counter of a listener's connections. The counter survives reloads.
 func (srv *Server) OpenCounter(listener string) *atomic.Int64 {
 	n, _ := srv.open.LoadOrStore(listener, new(atomic.Int64))
 	return n.(*atomic.Int64)

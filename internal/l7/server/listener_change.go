@@ -12,9 +12,9 @@ import (
 )
 
 // FollowListeners applies a new configuration to the open connections. It drains a connection whose address no longer
-// belongs to the same listener, or now has another protocol. A connection refers to its listener by name. Without the
-// drain, a busy connection would keep using routes that are no longer offered at its address. FollowListeners also
-// closes the connections that their listener no longer admits.
+// belongs to the same listener, or now has another protocol. The drain is needed because a connection refers to its
+// listener by name, so a busy connection would keep using routes that are no longer offered at its address.
+// FollowListeners also closes the connections that their listener no longer admits.
 //
 // Call it for each configuration, before that configuration's listeners start to accept.
 func (srv *Server) FollowListeners(now *engine.Snapshot) {
@@ -74,7 +74,7 @@ func isUnchanged(next, old *engine.Listener) bool {
 func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok bool) {
 	name := conn.clientInfo().Listener
 	old := d.before.Listeners[name]
-	if old == nil { // its listener was removed earlier, and may now be back
+	if old == nil { // the connection's listener was removed earlier, and may now be back
 		return listenerChange{successor: name}, d.now.Listeners[name] != nil
 	}
 	if old.ForNodes() {
@@ -96,15 +96,16 @@ func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok 
 	return change, true
 }
 
-// ownerOfClient returns the listener that a client of old would reach now, or nil. Clients of the same wildcard
-// listener can get different results.
+// ownerOfClient returns the listener that a client of the listener old would reach now, or nil. Clients of the same
+// wildcard listener can get different results.
 func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *engine.Listener {
 	c := conn.clientInfo()
 	if old.Config.ProxyProtocol != nil { // the header has replaced the local address
 		return d.ownerOfSocket(old.Config)
 	}
 	if d.oldOwners.ownerOf(c.local) != old {
-		if l := d.now.Listeners[c.Listener]; l != nil && c.moved { // it lost its address in an earlier change, and stays with its listener
+		// The listener lost the address in an earlier change, but keeps the connection.
+		if l := d.now.Listeners[c.Listener]; l != nil && c.moved {
 			return l
 		}
 		return d.ownerOfSocket(old.Config) // the socket's address differs from bind, as with port 0
@@ -139,8 +140,8 @@ func ownersIn(s *engine.Snapshot) addressOwners {
 	return owners
 }
 
-// ownerOf selects a listener as the kernel does: the one bound to exactly this address, or else a wildcard. It returns nil
-// if there is none.
+// ownerOf selects a listener as the kernel does. It prefers the listener that is bound to exactly this address, and
+// falls back to a wildcard listener. It returns nil if neither exists.
 func (o addressOwners) ownerOf(a netip.AddrPort) *engine.Listener {
 	l := o[a]
 	if l == nil && a.Addr().Is4() {
@@ -149,8 +150,8 @@ func (o addressOwners) ownerOf(a netip.AddrPort) *engine.Listener {
 	return cmp.Or(l, o[netip.AddrPortFrom(netip.IPv6Unspecified(), a.Port())])
 }
 
-// canContinue reports whether next can take over old's connections. It must use the same protocol, and be able to
-// verify their client certificates.
+// canContinue reports whether next can take over old's connections. For that, next must use the same protocol, and be
+// able to verify the connections' client certificates.
 func canContinue(next, old *config.Listener) bool {
 	return next.Protocol == old.Protocol && (next.ProxyProtocol != nil) == (old.ProxyProtocol != nil) &&
 		(verifiesClients(next) || !verifiesClients(old))
@@ -158,7 +159,8 @@ func canContinue(next, old *config.Listener) bool {
 
 func verifiesClients(l *config.Listener) bool { return l.TLS != nil && l.TLS.ClientCA != "" }
 
-// followListener applies a listener change to a connection, and appends the connection to affected if it needs readmit.
+// followListener applies a listener change to a connection. If readmit must check the connection, followListener
+// appends it to affected.
 func followListener(conn ClientConn, changes *listenerChanges, affected []candidate) []candidate {
 	c := conn.clientInfo()
 	change, ok := changes.changeFor(conn)
@@ -184,7 +186,7 @@ func followListener(conn ClientConn, changes *listenerChanges, affected []candid
 	return affected
 }
 
-// follow assigns the socket's future clients to the listener that now has its address.
+// follow assigns the socket's future clients to the listener that now has the socket's address.
 func (a *acceptor) follow(changes *listenerChanges) {
 	old := changes.before.Listeners[a.listener]
 	if old == nil || old.ForNodes() {

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// recordMalformed stores a request that was rejected with e, and the beginning of its head.
+// recordMalformed stores a request that was rejected with e, and the beginning of the request's head.
 func (t *Thread) recordMalformed(r *l7.Request, head []byte, e *l7.Error) {
 	if !engine.IsMalformed(e.Reason) {
 		return

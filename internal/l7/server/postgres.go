@@ -16,9 +16,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsconn"
 )
 
-// postgresConn is a PostgreSQL client on a tls listener, until the type of its first message is known. A connection has
-// one postgresConn before the TLS handshake, which the client may first negotiate, and another after it. Either may
-// receive a cancel request.
+// postgresConn is a PostgreSQL client on a tls listener, until the type of the client's first message is known. A
+// connection has one postgresConn before the TLS handshake, and another after the handshake. The first lets the client
+// negotiate TLS. Either may receive a cancel request.
 type postgresConn struct {
 	transport loop.Transport // plain or secure
 	plain     loop.Conn
@@ -114,7 +114,7 @@ func (p *postgresConn) Received(b []byte) {
 }
 
 // reply writes one byte straight to the socket, because Release would discard the connection's buffer. The socket is
-// new, so it has room.
+// new, so its send buffer has room.
 func (p *postgresConn) reply(b byte) {
 	_, _ = unix.Write(p.plain.FD(), []byte{b}) // the next read reports a broken connection
 }

@@ -6,13 +6,13 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// needsEqualShares reports whether priorities are ignored on the connection. A trusted proxy carries the requests of
-// many clients, and one of them must not delay the others.
+// needsEqualShares reports whether priorities are ignored on the connection. They are ignored for a trusted proxy,
+// because it carries the requests of many clients, and one client must not delay the others.
 func (c *Client) needsEqualShares() bool { return c.Server.View.Load().Trusts(c.addr.Unmap()) }
 
-// responsePriority returns p with any changes that a backend or a filter has made in the response's Priority header.
-// Unless they say otherwise, a download gets the lowest priority. The streams of a client that sends no priorities keep
-// their equal shares.
+// responsePriority applies to p any changes that a backend or a filter has made in the response's Priority header, and
+// returns the result. Unless that header says otherwise, a download gets the lowest priority. The streams of a client
+// that sends no priorities keep their equal shares.
 func responsePriority(p h2.Priority, res *l7.Response) h2.Priority {
 	if p != (h2.Priority{}) && (res.Length < 0 || res.Length > shortResponse) && isDownload(p, res) {
 		p = p.Overridden("u=7, i")
@@ -31,7 +31,8 @@ func responsePriority(p h2.Priority, res *l7.Response) h2.Priority {
 const shortResponse = 256 << 10
 
 // isDownload reports whether a response is an attachment, or was requested like a page but is not HTML. A browser
-// cannot know where a link leads, so it requests a file as "u=0, i", and does not lower that later.
+// cannot know where a link leads, so it requests even a file with the priority "u=0, i", and does not lower the
+// priority later.
 func isDownload(p h2.Priority, res *l7.Response) bool {
 	if res.Status != 200 && res.Status != 206 {
 		return false
@@ -46,8 +47,8 @@ func isDownload(p h2.Priority, res *l7.Response) bool {
 	return p.Urgency() == 0 && p.Incremental() && !begins("content-type", "text/html") && !begins("content-type", "application/xhtml")
 }
 
-// updatePriority handles a PRIORITY_UPDATE frame. It travels on a different stream from its request, and may arrive
-// first.
+// updatePriority handles a PRIORITY_UPDATE frame. The frame travels on a different stream from its request, and may
+// arrive before the request.
 func (c *ServerH3) updatePriority(id uint64, signal h2.Priority) {
 	for _, st := range c.Streams {
 		if st.began && st.stream.ID() == id {

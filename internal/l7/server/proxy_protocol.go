@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/proxyproto"
 )
 
-// proxyHeaderConn is a connection that begins with a PROXY header. It reads exactly the
-// header from the socket, so the protocol that follows finds an unread connection.
+// proxyHeaderConn is a connection that begins with a PROXY header. It reads exactly the header from the socket, so the
+// bytes of the protocol that follows stay unread.
 type proxyHeaderConn struct {
 	conn      loop.Conn
 	header    proxyproto.Header
@@ -23,7 +23,7 @@ type proxyHeaderConn struct {
 	listIndex int // position in Thread.Clients
 }
 
-// readProxyHeader reads the PROXY header of a connection, and then serves it.
+// readProxyHeader reads a connection's PROXY header, and then serves the connection.
 func (t *Thread) readProxyHeader(fd int, c *Client, l *engine.Listener) {
 	p := &proxyHeaderConn{thread: t, client: c, listener: l}
 	if err := p.conn.Init(t.Loop, fd, p); err != nil {
@@ -106,8 +106,8 @@ func (p *proxyHeaderConn) index() *int { return &p.listIndex }
 
 func (p *proxyHeaderConn) clientInfo() *Client { return p.client }
 
-// Received implements loop.User, as do Ended and Writable. The loop does not call them while
-// it only watches the socket.
+// Received implements loop.User, as do Ended and Writable. None of the three is called while the loop only watches the
+// socket.
 func (p *proxyHeaderConn) Received([]byte) {}
 
 func (p *proxyHeaderConn) Ended(error) { p.reject(lb.ClientAbort) }

@@ -63,8 +63,7 @@ func (st *streamRequest) build(h *h2.Head, version l7.Version, client *Client) *
 
 var errHostMismatch = errors.New(":authority and host differ")
 
-// setHost handles a Host field. It must not contradict :authority (RFC 9113, section
-// 8.3.1).
+// setHost handles a Host field. The field must not contradict :authority (RFC 9113, section 8.3.1).
 func (st *streamRequest) setHost(value string) error {
 	if st.request.Host != "" && !h1.SameHost(st.request.Host, value) {
 		return errHostMismatch

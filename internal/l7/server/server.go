@@ -37,7 +37,7 @@ type Server struct {
 	failureLog        failureLog
 	imported          atomic.Uint64
 	inTransit         atomic.Int64 // exported sockets whose transfer has no result yet
-	bytesInTransit    atomic.Int64 // the estimated size of their state
+	bytesInTransit    atomic.Int64 // the estimated size of those sockets' exported state
 	drainStarted      atomic.Bool
 	acceptStopped     atomic.Bool // the server is draining, and no loop accepts connections any more
 	done              chan struct{}
@@ -72,7 +72,7 @@ type Thread struct {
 	H3             threadH3
 
 	scan scan
-	// adoptedInfo belongs to the last handed-over client, and is shared with later ones while it stays the same.
+	// adoptedInfo is the last handed-over client's info. Later clients share it if their info is equal.
 	adoptedInfo *ListenerInfo
 	drainBegan  time.Duration // loop time
 	IdleGrace   time.Duration // how long a drain keeps idle connections

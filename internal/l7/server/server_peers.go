@@ -19,10 +19,11 @@ type nodeSockets struct {
 	err  string // the error from the last attempt to listen
 }
 
-// ListenForNodes opens the sockets on which other nodes connect, one for each thread. An invalid address closes them.
+// ListenForNodes opens the sockets on which other nodes connect, one socket for each thread. If bind is invalid, it
+// closes the sockets instead.
 //
-// Unlike the sockets for clients, the worker opens these itself. They need not outlive it, because a node that loses
-// its connection just fetches the response from the backend.
+// The worker opens these sockets itself, unlike the sockets for clients. They need not outlive the worker, because a
+// node that loses its connection just fetches the response from the backend.
 func (srv *Server) ListenForNodes(bind netip.AddrPort) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// This file connects TCP clients to backends: it selects one, waits in its queue, and tries the next
-// one after a failure. All of it runs on the loop of the client.
+// This file connects TCP clients to backends. It selects a backend, waits in that backend's queue, and tries the next
+// backend after a failure. All of this code runs on the client's loop.
 
 // maxDialAttempts bounds how many backends are tried for a client.
 const maxDialAttempts = 8
@@ -31,7 +31,7 @@ type tcpDial struct {
 	client  netip.AddrPort
 	user    dialUser
 	tried   []int
-	counted quota.Use // the permit that counts it among the node's connections to the backend
+	counted quota.Use // the permit that counts this connection among the node's connections to the backend
 
 	queueEntry engine.QueueEntry // position in the queue of a busy backend
 	timer      loop.Timer        // limits the wait in the queue, and the connect including its TLS handshake
@@ -63,7 +63,8 @@ func (d *tcpDial) start() {
 	d.connect()
 }
 
-// Adopt takes over a connection to b that another process has handed over. It must already be counted in b's load.
+// Adopt takes over a connection to b that another process has handed over. The connection must already be counted in
+// b's load.
 func (d *tcpDial) Adopt(b *engine.Backend) {
 	d.thread.Dials[d], d.backend, d.connected = struct{}{}, b, true
 	d.counted = b.AdoptDial(d.thread)
@@ -126,10 +127,10 @@ func (d *tcpDial) Close() {
 	}
 }
 
-// connect dials the next backend or waits in the queue of a busy one.
+// connect dials the next backend, or waits in the queue of a busy backend.
 func (d *tcpDial) connect() { d.connectOr(connectFailed()) }
 
-// connectOr is connect, and ends the client's connection with e if no backend is left.
+// connectOr is like connect, but ends the client's connection with e if no backend is left.
 func (d *tcpDial) connectOr(e *l7.Error) {
 	for len(d.tried) < min(maxDialAttempts, max(1, d.view.Candidates(d.pool))) {
 		d.pool = d.view.FallBack(d.thread, d.pool, &d.tried)
@@ -234,8 +235,8 @@ func (d *tcpDial) CanRiskTrial() bool { return len(d.tried) <= 1 }
 func (d *tcpDial) NeedsAnother() bool { return true }
 
 // backendClosed notes that the backend closed the connection before the client did. Closing within a second counts as
-// an error. A database at its connection limit, for example, closes new connections at once. If that were not an error,
-// the database would have the fewest connections and attract all new ones.
+// an error. A database at its connection limit, for example, closes new connections at once. If such a close were not
+// an error, the database would have the fewest connections and attract all new connections.
 func (d *tcpDial) backendClosed() {
 	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
 		d.backend.Load.Stats.ErrorsOf(true).Add(now)
@@ -248,8 +249,8 @@ func (d *tcpDial) releaseBackend() {
 	d.backend = nil
 }
 
-// useState switches to the pool in the current view, unless a reload has removed it. Unlike a request, a TCP client has
-// no route that would tie it to its original configuration.
+// useState switches to the pool in the current view, unless a reload has removed the pool. Unlike a request, a TCP
+// client has no route that would tie the client to its original configuration.
 func (d *tcpDial) useState(current *engine.View) {
 	if pool := current.ByName[d.pool.Name]; current != d.view && pool != nil {
 		d.view, d.pool, d.tried = current, pool, d.tried[:0]

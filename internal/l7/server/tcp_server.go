@@ -18,8 +18,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// tcpProxy forwards bytes between a client and a backend in both directions. When one side closes its direction, it
-// passes that on to the other.
+// tcpProxy forwards bytes between a client and a backend in both directions. When one side closes its direction, the
+// tcpProxy passes the close on to the other side.
 type tcpProxy struct {
 	thread      *Thread
 	client      *Client
@@ -36,7 +36,8 @@ type tcpProxy struct {
 
 // tcpEnd is one of the two connections of a tcpProxy.
 type tcpEnd struct {
-	// transport is &conn or TLS over it. For a client it may instead be the TLS connection from its handshake.
+	// transport is &conn, or TLS over conn. For a client, transport may instead be the TLS connection from the client's
+	// handshake.
 	transport  loop.Transport
 	conn       loop.Conn
 	proxy      *tcpProxy
@@ -222,8 +223,8 @@ func (e *tcpEnd) Ended(err error) {
 	case p.finished: // while the last bytes were written
 		e.transport.Close()
 	case err == tlsconn.ErrTruncated && e.peer.readClosed:
-		// Many programs send no close_notify once their peer has sent one, so this is not an error. But a client that
-		// is still reading must not mistake the backend's data for complete.
+		// Many programs send no close_notify once their peer has sent close_notify, so this is not an error. But a
+		// client that is still reading must not take the backend's data to be complete.
 		p.finish(nil, e == &p.backendEnd)
 	case err != io.EOF && e == &p.clientEnd:
 		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})
@@ -245,8 +246,8 @@ func (p *tcpProxy) Expired(*loop.Timer) {
 	p.Finish(nil)
 }
 
-// Finish closes both sides and logs the connection. Without an error, buffered bytes are still written. After an error
-// it resets the connections, so that the data does not look complete.
+// Finish closes both sides and logs the connection. Without an error, buffered bytes are still written. After an error,
+// both sides are reset, so that the data does not look complete.
 func (p *tcpProxy) Finish(e *l7.Error) { p.finish(e, e != nil) }
 
 func (p *tcpProxy) finish(e *l7.Error, resetsClient bool) {
@@ -320,8 +321,8 @@ func (p *tcpProxy) record(e *l7.Error) {
 	p.thread.RecordConnection(&o)
 }
 
-// Drain implements ClientConn. A TCP connection continues until the drain time is over,
-// because the proxy cannot know when its data is complete.
+// Drain implements ClientConn. A TCP connection continues until the drain time is over, because the proxy cannot know
+// when the connection's data is complete.
 func (p *tcpProxy) Drain() {}
 
 func (p *tcpProxy) clientAddr() netip.AddrPort { return p.client.peer() }

@@ -19,8 +19,8 @@ import (
 )
 
 // handshakeFailed counts a failed handshake, logs it and keeps it for operators. If the client left without sending a
-// server name, as port scanners and TCP checks do, it is only counted. A client that did send a name may have rejected
-// the certificate without an alert.
+// server name, as port scanners and TCP checks do, the failure is only counted. A client that left after sending a name
+// is logged, because it may have rejected the certificate without an alert.
 func (t *Thread) handshakeFailed(c *Client, serverName, why string, err error) {
 	t.Tally.Event("lbd_tls_handshake_failures_total", "listener", c.Listener, "reason", why)
 	if serverName == "" && why == string(lb.ClientAbort) {
@@ -94,13 +94,13 @@ var failureTexts = map[string]string{
 	string(lb.ClientAbort): "the client closed the connection, perhaps because it does not trust the certificate",
 }
 
-// maxFailureText bounds the length of a stored server name or error text, which may quote the client. It is longer than
-// any valid domain name.
+// maxFailureText bounds the length of a stored server name or error text, because these may quote the client. The bound
+// is above the length of any valid domain name.
 const maxFailureText = 300
 
 func excerpt(text string) string { return strings.Clone(text[:min(len(text), maxFailureText)]) }
 
-// describeFailure returns the error's text, prefixed with a plain explanation if failureTexts has one.
+// describeFailure returns the error's text. If failureTexts holds a plain explanation, the explanation comes first.
 func describeFailure(why string, err error) string {
 	text := excerpt(err.Error())
 	if cause := failureTexts[why]; cause != "" {

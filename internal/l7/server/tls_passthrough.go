@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 )
 
-// helloConn is a connection to a listener with passthrough, until its server name (SNI) is
-// known. The name decides whether a pool gets the connection without decryption.
+// helloConn is a connection to a listener with passthrough, until the server name (SNI) is known. The name decides
+// whether a pool gets the connection without decryption.
 type helloConn struct {
 	conn      loop.Conn
 	received  []byte // the part received so far of a ClientHello that arrives in several pieces
@@ -25,7 +25,7 @@ type helloConn struct {
 	listIndex int // position in Thread.Clients
 }
 
-// readHello reads the ClientHello of a connection, and then serves it.
+// readHello reads a connection's ClientHello, and then serves the connection.
 func (t *Thread) readHello(fd int, c *Client, l *engine.Listener) {
 	h := &helloConn{thread: t, client: c, listener: l}
 	if err := h.conn.Init(t.Loop, fd, h); err != nil {
@@ -96,7 +96,7 @@ func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello
 // unrecognizedName is a fatal TLS alert (RFC 6066, section 3).
 var unrecognizedName = []byte{21, 3, 1, 0, 2, 2, 112}
 
-// logNoPool logs a connection that was closed because no pool has its server name.
+// logNoPool logs a connection that was closed because no pool serves the requested server name.
 func (t *Thread) logNoPool(c *Client) {
 	o := telemetry.Record{Start: t.Loop.Time(), Client: c.peer(), Listener: c.Listener, Reason: lb.NoRoute}
 	t.RecordConnection(&o)
