@@ -8,15 +8,15 @@ import (
 
 // CacheSettings make a Filter the HTTP cache of its route.
 type CacheSettings struct {
-	// TTL is the freshness lifetime of responses that state no lifetime. If it is 0, such a
-	// response is stored only with Cache-Control: public. It applies neither to event streams nor
-	// to requests with cookies or credentials that are not in the key.
+	// TTL is the freshness lifetime of responses that state no lifetime. If TTL is 0, such a response is stored only
+	// with Cache-Control: public. TTL applies neither to event streams nor to requests with cookies or credentials that
+	// are not in the key.
 	TTL time.Duration
 	// Heuristic derives the lifetime from Last-Modified if a response states none (RFC 9111 section 4.2.2).
 	Heuristic bool
-	// StaleRevalidate and StaleError are how long after its lifetime a response is served
-	// while the cache refreshes it, or if the refresh fails. The directives of RFC 5861 in
-	// a response override them.
+	// StaleRevalidate is how long an expired response is still served while the cache refreshes it. StaleError is how
+	// long an expired response is still served if the refresh fails. The directives of RFC 5861 in a response override
+	// both settings.
 	StaleRevalidate, StaleError time.Duration
 	// MaxObject is the size in bytes of the largest body that is stored.
 	MaxObject int64
@@ -30,7 +30,7 @@ type CacheSettings struct {
 	WithoutQuery []string
 	// Headers and Cookies list, in lower case, the names whose values are part of the key.
 	Headers, Cookies []string
-	// DropsCookies reports whether the Upstream phase removes the cookies that are not in Cookies from a request. If
+	// DropsCookies reports whether the Upstream phase removes a request's cookies that are not listed in Cookies. If
 	// so, the response is not allowed to replace the removed cookies. DropsCookies may be nil.
 	DropsCookies func(*l7.Request) bool
 }

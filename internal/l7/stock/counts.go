@@ -15,13 +15,13 @@ type Rate struct {
 	Tolerance time.Duration // how far ahead of that rate a request may arrive
 	Wait      time.Duration // beyond Tolerance, a request is delayed by up to this long before it gets a 429
 	DryRun    bool          // requests are neither rejected nor delayed; see Enforce
-	Shared    bool          // several clients may share the key, so protect.ban does not count its 429s
+	Shared    bool          // several clients may share the key, so protect.ban does not count the 429s for this key
 	InFlight  int           // the limit on concurrent requests; 0 means no limit
 	Err       error         // if set, the request fails with this error, as from a Request phase
 }
 
-// Enforce applies the result of counting a request, which is a delay or a rejection. It returns the error for the
-// client. With DryRun it only counts the event, and sets a log field named after the filter.
+// Enforce applies the delay or rejection that resulted from counting a request, and returns the error for the client.
+// With DryRun, Enforce only counts the event, and sets a log field named after the filter.
 func (r *Rate) Enforce(s *l7.Session, filter string, delay time.Duration, rejection error) error {
 	switch {
 	case rejection == nil && delay <= 0:
@@ -86,8 +86,8 @@ func (c *Counts) Reserve(r *Rate, at time.Time) (delay, retryAfter time.Duration
 	return max(0, -result-r.Tolerance), max(0, result)
 }
 
-// Acquire counts a request in progress, unless the key already has limit requests. If ok is true, call Release at the
-// end of the request.
+// Acquire counts a request in progress, unless the key's requests in progress have already reached the limit. If ok is
+// true, call Release at the end of the request.
 func (c *Counts) Acquire(key uint64, limit int) (use Use, ok bool) {
 	return c.table().Acquire(key, limit)
 }

@@ -13,40 +13,39 @@ import (
 
 // Extras holds the additional phases and declarations that only a stock filter can have.
 type Extras struct {
-	// ProxyFields names request fields in which this filter describes the client's connection. The proxy treats them
-	// like X-Real-IP: unless a trusted proxy sent them, it removes them from incoming requests, as it does the fields
-	// in Identity.
+	// ProxyFields names request fields in which this filter describes the client's connection. As with X-Real-IP and
+	// the fields in Identity, the proxy removes these fields from incoming requests, unless a trusted proxy sent them.
 	ProxyFields []string
 
 	// Discards lists patterns, such as x-debug-*, for the request fields that this filter removes or sets for the
 	// backend. If the filter is on a listener and has no condition, the proxy removes the client's values before
 	// routing, so that no condition or limit depends on them.
 	//
-	// The proxy still keeps three kinds of fields: those that one of the listener's filters names in Copies, those that
-	// it accepts from a trusted proxy, and those that clients send on their own behalf (see Identity).
+	// The proxy still keeps three kinds of fields: fields that one of the listener's filters names in Copies, fields
+	// that are accepted from a trusted proxy, and fields that clients send on their own behalf (see Identity).
 	Discards []string
 
-	// Sets names request fields that this filter sets or adds for the backend. The filter's conditions may select
-	// certain clients by address, header, cookie or parameter. In that case the proxy removes these fields from all
-	// incoming requests, as it does the fields in Identity.
+	// Sets names request fields that this filter sets or adds for the backend. If the filter's conditions select
+	// certain clients by address, header, cookie or parameter, the proxy removes these fields from all incoming
+	// requests, like the fields in Identity.
 	Sets []string
 
 	// Copies names the request fields whose values this filter puts into other fields.
 	Copies []string
 
-	// ChecksAuthorization declares that the filter passes a request only after it has verified or
-	// replaced its Authorization field. So the field reaches the filter even if Identity names it.
+	// ChecksAuthorization declares that the filter passes a request only after verifying or replacing the Authorization
+	// field. So that field reaches the filter even if Identity names the field.
 	ChecksAuthorization bool
 
-	// PerRequest declares that the filter gives each response a value of its own, so it must precede a cache.
+	// PerRequest declares that the filter gives each response a different value, so the filter must precede a cache.
 	PerRequest bool
 
-	// Cache makes the filter the HTTP cache of its route. Such a filter has no phase but Upstream, which must not block and
-	// runs before the key is built.
+	// Cache makes the filter the HTTP cache of its route. The only phase that such a filter may have is Upstream. That
+	// phase must not block, and runs before the cache key is built.
 	Cache *CacheSettings
 
-	// Share gets the counts that this filter has in common with the other workers of the node. It
-	// runs once, before the first request.
+	// Share receives the counts that this filter has in common with the other workers of the node. Share runs once,
+	// before the first request.
 	Share func(*Counts)
 	// ShareName, if set, makes all filters from this Builder with the same ShareName share their counts, on any
 	// listener or route.
@@ -56,25 +55,26 @@ type Extras struct {
 	// get a 429. While a request waits for another node to count it, the loop serves other requests.
 	Rate func(*l7.Session) Rate
 
-	// Subrequest replaces Request in a filter that must ask a pool before it can decide about a request. It returns nil
-	// if it does not need to ask. The loop serves other requests until Answer gets the pool's response, which can have
-	// any status. If the pool does not respond, the client gets an error. If Answer returns a response, it is sent just
-	// as if Request had returned it.
+	// Subrequest replaces Request in a filter that must ask a pool before deciding about a request. Subrequest returns
+	// nil if there is no need to ask. The loop serves other requests until Answer gets the pool's response, which can
+	// have any status. If the pool does not respond, the client gets an error. If Answer returns a response, that
+	// response is sent just as if Request had returned it.
 	Subrequest func(*l7.Session) (*Subrequest, error)
 	Answer     func(*l7.Session, *l7.Response) (*l7.Response, error)
 
 	// EditHeader applies the Upstream phase's changes to a copy of the request's fields, for Session.EditedHeader. No
-	// backend has been selected at that point. It must not block.
+	// backend has been selected at that point. EditHeader must not block.
 	EditHeader func(*l7.Session, *l7.Header) error
 
 	// Overwrites reports whether the filter sets, edits or removes a request field with this name. The proxy removes
-	// such fields from the trailers, which some backends merge with the head. It runs on the loop.
+	// such fields from the trailers, because some backends merge the trailers with the head. Overwrites runs on the
+	// loop.
 	Overwrites func(name string) bool
 }
 
 var filterExtras = private.FilterExtras.(func(*l7.Filter) *any)
 
-// Extend returns the filter with these extras.
+// Extend adds the extras e to f, and returns the resulting filter.
 func Extend(f l7.Filter, e Extras) l7.Filter {
 	*filterExtras(&f) = &e
 	return f
@@ -86,7 +86,7 @@ type Filter struct {
 	Extras
 }
 
-// Unpack returns a filter with the extras that Extend gave it, if any.
+// Unpack returns f together with any extras that Extend added to f.
 func Unpack(f l7.Filter) Filter {
 	if e, ok := (*filterExtras(&f)).(*Extras); ok {
 		return Filter{f, *e}

@@ -22,7 +22,7 @@ import (
 )
 
 // Expand returns a template's text for this request; see config.Node.Template. The text is valid until the Log phases
-// have ended. It returns a 400 error for values that no escaping can make safe, such as ".." in a path.
+// have ended. Expand returns a 400 error for values that no escaping can make safe, such as ".." in a path.
 func (s *Session) Expand(t *placeholder.Template) (string, error) {
 	if t.Parts == nil {
 		return t.End, nil
@@ -45,7 +45,7 @@ func badValue(err error) error {
 	return &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: err}
 }
 
-// appendPart appends one part of a template, using the first of its values that is not empty.
+// appendPart appends one part of a template, using the part's first non-empty value.
 func (s *Session) appendPart(t *placeholder.Template, p *placeholder.Part) error {
 	s.text = append(s.text, p.Before...)
 	into := t.Use.Into
@@ -95,8 +95,8 @@ func finish(into placeholder.Destination, text string) (string, error) {
 	return text, nil
 }
 
-// value returns a placeholder's value, not yet escaped for its destination. It uses memory as the buffer for formatting
-// numbers.
+// value returns a placeholder's value, not yet escaped for its destination. The memory argument is the buffer for
+// formatting numbers.
 func (s *Session) value(v placeholder.Value, into placeholder.Destination, memory []byte) (string, error) {
 	switch r := s.Request; v.Kind {
 	case placeholder.Client:
@@ -186,10 +186,10 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	return path
 }
 
-// named returns the first value of a header, parameter or cookie. If isKey is set, it fails unless all backends would
-// read that same value. Some backends read the last value, or accept other spellings of the name, so a client could
-// otherwise escape a limit by varying the first one. For example, ?user=x1&user=bob is counted as x1 but may be served
-// as bob.
+// named returns the first value of a header, parameter or cookie. If isKey is set, named fails unless all backends
+// would read that same value. Some backends read the last value, or accept other spellings of the name, so without this
+// check a client could escape a limit by varying the first value. For example, ?user=x1&user=bob would be counted as x1
+// but might be served as bob.
 func (s *Session) named(v placeholder.Value, isKey bool) (first string, err error) {
 	r, part, found := s.Request, httpfield.InHeader, false
 	switch v.Kind {
@@ -232,8 +232,8 @@ type pathMatch struct {
 }
 
 // group returns a capture group from the route's first matching pattern, or "" if no pattern has this group. If the
-// pattern also matches the path with its reserved characters still escaped, the result keeps those escapes. That does
-// not apply to keys.
+// pattern also matches the path while the path's reserved characters are still escaped, the result keeps those escapes.
+// A result that is used as a key never keeps them.
 func (s *Session) group(name string, into placeholder.Destination) (string, error) {
 	if s.Route == nil {
 		return "", nil

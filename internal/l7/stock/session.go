@@ -36,7 +36,7 @@ type Session struct {
 type Route struct {
 	l7.Route
 	Config   *config.Route
-	Patterns []*regexp.Regexp // the regular expressions among its paths
+	Patterns []*regexp.Regexp // the regular expressions among the route's paths
 }
 
 // Proxy implements the methods of a Session that need the state of the proxy.
@@ -51,7 +51,7 @@ type Proxy interface {
 	Fetch(*Subrequest, time.Duration, func(*l7.Response, error) error)
 }
 
-// Of returns the Session that extends s. It allocates only the first time.
+// Of returns the Session that extends s. Only the first call for s allocates.
 func Of(s *l7.Session) *Session {
 	place := stockSession(s)
 	rest, _ := (*place).(*Session)
@@ -62,14 +62,14 @@ func Of(s *l7.Session) *Session {
 	return rest
 }
 
-// Attach connects a session to the proxy that serves its request. Unless p is nil, it must also have the methods that
+// Attach connects a session to the proxy that serves the session's request. A non-nil p must also have the methods that
 // l7.Session needs.
 func Attach(s *l7.Session, p Proxy, trusted *clientip.Proxies) {
 	attachSession(s, p, trusted)
 	Of(s).proxy = p
 }
 
-// Reset prepares a session for another request, and keeps its buffers unless they are large.
+// Reset prepares a session for another request, and keeps the session's buffers unless they are large.
 func Reset(s *l7.Session) {
 	const maxKept = 4 << 10
 	rest := Of(s)
@@ -91,8 +91,8 @@ func (s *Session) ConfigOf(pool *l7.Pool) *config.Pool {
 	return s.proxy.ConfigOf(pool)
 }
 
-// ShareOwner identifies the client for fair sharing of a common limit, by its network and its connection. A filter with
-// a queue or a limit passes it to package fairshare.
+// ShareOwner identifies the client by its network and its connection, so that a common limit can be shared fairly. A
+// filter with a queue or a limit passes the result to package fairshare.
 func (s *Session) ShareOwner() fairshare.Client {
 	return fairshare.Client{Network: fairshare.Network(s.Client()), Connection: s.Request.Client}
 }
@@ -103,8 +103,9 @@ func (s *Session) HasDefaultBody() bool {
 	return s.proxy != nil && s.proxy.HasDefaultBody()
 }
 
-// DiscardBody discards the body of a backend's response. Call it in a Response phase that runs on the loop. It returns
-// a replacement response without the fields that described the old body, and the caller then sets its Body.
+// DiscardBody discards the body of a backend's response. Call it in a Response phase that runs on the loop. DiscardBody
+// returns a replacement response without the fields that described the old body. The caller then sets the replacement's
+// Body.
 func (s *Session) DiscardBody() *l7.Response {
 	h := httpfield.WithoutDigests(s.Response.Header.Clone())
 	for _, name := range [...]string{"content-type", "content-encoding", "content-language", "content-range",
@@ -119,9 +120,9 @@ func (s *Session) DiscardBody() *l7.Response {
 // EditedHeader returns a copy of the request's fields with the changes that earlier filters will make for the backend;
 // see Extras.EditHeader. Any error comes from one of those filters.
 //
-// Use it in a Request or Subrequest phase that lets another server judge the request. That server must judge the client
-// and not the proxy, so some fields are left unchanged: Authorization, Cookie and the fields that report the client's
-// address, scheme and host.
+// Use EditedHeader in a Request or Subrequest phase that lets another server judge the request. That server must judge
+// the client and not the proxy, so some fields are left unchanged: Authorization, Cookie and the fields that report the
+// client's address, scheme and host.
 func (s *Session) EditedHeader() (l7.Header, error) {
 	if s.proxy == nil {
 		return slices.Clone(s.Request.Header), nil
@@ -129,9 +130,9 @@ func (s *Session) EditedHeader() (l7.Header, error) {
 	return s.proxy.EditedHeader()
 }
 
-// Mirror sends a copy of the request, as the backend gets it, to another pool. The copy has
-// no filters, and its response is discarded. Call it in a Request phase; a later call
-// replaces the pool. Requests with an Upgrade are not mirrored.
+// Mirror sends a copy of the request to another pool, in the form in which the backend gets the request. The copy
+// passes through no filters, and its response is discarded. Call Mirror in a Request phase; a later call replaces the
+// pool. Requests with an Upgrade are not mirrored.
 func (s *Session) Mirror(pool *l7.Pool) {
 	if s.proxy != nil && pool != nil && s.Request.Upgrade == "" {
 		s.proxy.Mirror(pool)
@@ -139,8 +140,9 @@ func (s *Session) Mirror(pool *l7.Pool) {
 }
 
 // Fetch sends a request to a pool and returns at once, while the client's request continues. The fetch may outlive the
-// client's request, so r must share no memory with it. The callback gets the response, or an error, within the time
-// limit. It runs on the loop after Fetch has returned, and must not use s. Any error that it returns is logged.
+// client's request, so r must share no memory with that request. The callback gets the response, or an error, within
+// the time limit. The callback runs on the loop after Fetch has returned, and must not use s. Any error from the
+// callback is logged.
 //
 // Call Fetch in a phase that runs on the loop, such as Inline.
 func (s *Session) Fetch(r *Subrequest, limit time.Duration, then func(*l7.Response, error) error) {

@@ -59,8 +59,8 @@ func WithOwnStrings(f l7.Filter) l7.Filter {
 	return out
 }
 
-// unshared copies a response before other filters add fields for one client. The filter that returned the original may
-// keep it in a global variable and return it to every client.
+// unshared copies a response before other filters add fields for one client. The copy is needed because a filter may
+// keep the original in a global variable, and return it to every client.
 func unshared(res *l7.Response) *l7.Response {
 	if res == nil {
 		return nil
@@ -70,8 +70,8 @@ func unshared(res *l7.Response) *l7.Response {
 	return &own
 }
 
-// maxBlock bounds the memory that one short string keeps alive, in bytes. Without it, each key in a filter's map could
-// pin a whole 64 KiB head.
+// maxBlock bounds the memory that one short string keeps alive, in bytes. Without this bound, each key in a filter's
+// map could pin a whole 64 KiB head.
 const maxBlock = 1 << 10
 
 // keep copies the strings in a session, and in req and res, which may be nil. A typical head needs one allocation.
