@@ -16,7 +16,7 @@ import (
 
 // FailedRequests keeps examples of one thread's recent failures, so that an operator can read their errors even if the
 // access log is off. A plain ring would hold only the last second of some scanner's requests. So the examples are
-// grouped by cause, and errors are kept apart from rejections, which any client can provoke. Its methods may be called
+// grouped by cause, and errors are kept apart from rejections, which any client can provoke. The methods may be called
 // concurrently.
 type FailedRequests struct {
 	mu                 sync.Mutex // guards the fields below; only a report contends for it
@@ -38,8 +38,8 @@ type failureGroup struct {
 
 func (g *failureGroup) newest() *stats.FailedRequest { return &g.examples[len(g.examples)-1] }
 
-// Add records a failure on a route, which may be nil. The texts in r may point into the request. If err is set, it replaces
-// r.Error. A client that repeats one request causes allocations only once a second.
+// Add records a failure on a route, which may be nil. The texts in r may point into the request. If err is set, err
+// replaces r.Error. A client that repeats one request causes allocations only once a second.
 func (f *FailedRequests) Add(route *config.Route, r *stats.FailedRequest, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -128,9 +128,9 @@ func (g *failureGroup) indexOf(r *stats.FailedRequest) int {
 	return -1
 }
 
-// dropExample removes an example from the client that has the most examples, but never the newest one. It prefers to
-// keep requests that were repeated in the last minute. Those are unlikely to come from a scanner, which tries each path
-// only once.
+// dropExample removes an example from the client that has the most examples, but never the newest example. It prefers
+// to keep requests that were repeated in the last minute. Repeated requests are unlikely to come from a scanner,
+// because a scanner tries each path only once.
 func (g *failureGroup) dropExample() {
 	victim, highest := 0, 0
 	for i := range len(g.examples) - 1 {
@@ -177,7 +177,7 @@ func withoutParameters(target string) string {
 // urlSecrets matches a query, and the user and password in a URL.
 var urlSecrets = regexp.MustCompile(`(\?)[^\s"]+|(://)[^\s/@]+(@)`)
 
-// WithoutQueries masks the queries and passwords of all URLs in a text, whatever log.redact selects.
+// WithoutQueries masks the queries and passwords of all URLs in a text, regardless of log.redact.
 func WithoutQueries(text string) string {
 	if !strings.ContainsAny(text, "?@") {
 		return text

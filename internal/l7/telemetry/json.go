@@ -16,7 +16,7 @@ func appendMember(dst []byte, key, s string) []byte {
 	return append(dst, '"')
 }
 
-// cutText returns the first n bytes of s at most. It may split a character.
+// cutText returns at most the first n bytes of s. The cut may split a character.
 func cutText(s string, n int) string { return s[:min(n, len(s))] }
 
 // appendEscaped appends the contents of a JSON string. It escapes quotes, backslashes,

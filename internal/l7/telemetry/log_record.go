@@ -22,8 +22,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Record describes a completed request for the access log and the metrics. Its strings
-// are valid until the exchange is released.
+// Record describes a completed request for the access log and the metrics. The record's strings are valid until the
+// exchange is released.
 type Record struct {
 	Start     time.Time
 	Client    netip.AddrPort // the port is 0 if a trusted proxy reported the address
@@ -45,16 +45,16 @@ type Record struct {
 	BytesOut  int64 // response body bytes
 	Total     time.Duration
 	// Latency runs from the end of the upload to the response head, so that neither uploads nor streams count as slow.
-	// It is 0 for a connection.
+	// Latency is 0 if the record describes a connection.
 	Latency time.Duration
-	// Connect is the time that the last attempt took to open its connection, or 0 if it opened none.
+	// Connect is the time that the last attempt took to open its connection, or 0 if the attempt opened no connection.
 	Connect time.Duration
 	// FirstByte is the time from sending the request head to the backend until its response head arrived, or 0 if there
 	// was no response.
 	FirstByte  time.Duration
 	Cache      CacheResult
 	Uncached   httpcache.Reason // why the response is not stored
-	GRPCStatus string           // "" if the request is no gRPC call
+	GRPCStatus string           // "" if the request is not a gRPC call
 	RequestID  string
 	Trace      *TraceContext // nil without tracing
 	Referer    string        // only set for the combined format
@@ -75,9 +75,8 @@ func (o *Record) Result() l7.Result {
 
 // AccessLog writes one line per request, in JSON or in the combined format.
 //
-// An event loop only appends to the buffer of its thread. A goroutine swaps the buffers
-// and writes them. If it is too slow and a buffer is full, lines are dropped and counted,
-// so that a slow disk does not delay requests.
+// An event loop only appends to its thread's buffer. A goroutine swaps the buffers and writes them. If that goroutine
+// is too slow and a buffer fills up, lines are dropped and counted, so that a slow disk does not delay requests.
 type AccessLog struct {
 	buffers  []buffer      // one per thread
 	hasLines chan struct{} // a buffer is no longer empty
@@ -89,7 +88,7 @@ type AccessLog struct {
 	isPipe   bool // out is a pipe, socket or terminal
 
 	writing    sync.Mutex    // guards out, the spare buffers and the two fields below
-	sender     syslog.Sender // replaces out if it has a server
+	sender     syslog.Sender // replaces out if a syslog server is configured
 	reportedAt time.Time     // when a write error was last logged
 
 	Combined atomic.Bool
@@ -113,7 +112,7 @@ const (
 	gatherTime   = 20 * time.Millisecond // wait for further lines before writing
 )
 
-// NewAccessLog starts the goroutine that writes to out. Close ends it.
+// NewAccessLog starts the goroutine that writes to out. Close ends that goroutine.
 func NewAccessLog(out io.Writer, threads int, log *slog.Logger) *AccessLog {
 	l := &AccessLog{
 		buffers:  make([]buffer, threads),
@@ -260,8 +259,8 @@ func (l *AccessLog) writeFile(lines []byte) (lost int, err error) {
 // pipeBuf is the longest atomic write to a pipe: PIPE_BUF in pipe(7).
 const pipeBuf = 4 << 10
 
-// lengthOfLines returns the total length of the leading lines that fit into pipeBuf. It always includes the first line,
-// even if that does not fit.
+// lengthOfLines returns the total length of the leading lines that fit into pipeBuf. The first line is always included,
+// even if it is too long.
 func lengthOfLines(lines []byte) int {
 	if len(lines) <= pipeBuf {
 		return len(lines)
@@ -343,7 +342,8 @@ func (b *buffer) mask(o *Record, text string) string {
 	return o.Redact.Text(&b.masked, cutText(text, maxText))
 }
 
-// appendFields appends the object with the fields of the configuration and of filters, or nothing if all are empty.
+// appendFields appends a JSON object with the fields from the configuration and from filters. It appends nothing if all
+// these fields are empty.
 func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 	if len(o.Fields)+len(o.Own) == 0 {
 		return dst

@@ -16,7 +16,7 @@ import (
 )
 
 // Tally holds one thread's request metrics. Only the thread's loop writes them. The values are atomic, so any goroutine
-// may read them. The loop holds mu to change the series map, but reads it without mu.
+// may read them. The loop holds mu to change the series map, but reads the map without mu.
 type Tally struct {
 	_  [64]byte // separates the cache lines of threads
 	mu sync.Mutex
@@ -47,8 +47,8 @@ type series struct {
 	cached    [CacheResults]struct{ requests, bytes atomic.Uint64 }
 }
 
-// maxSeries limits the number of series per thread. Many reloads with new pools can reach it. Further requests then
-// count under the pool "other".
+// maxSeries limits the number of series per thread. Many reloads with new pools can reach the limit. Further requests
+// then count under the pool "other".
 const maxSeries = 4096
 
 // eventKey identifies an event counter with one or two labels.
@@ -107,8 +107,7 @@ func (t *Tally) FilterPanic(filter string) {
 	t.Event("lbd_filter_panics_total", "filter", filter, "", "")
 }
 
-// seriesOf returns the series with this key. It copies the strings of the key, because
-// they may belong to a request.
+// seriesOf returns the series with this key. The key's strings are copied, because they may belong to a request.
 func (t *Tally) seriesOf(key seriesKey) *series {
 	if s := t.series[key]; s != nil {
 		return s
@@ -277,7 +276,7 @@ func Samples(tallies []*Tally) []stats.Sample {
 	return append(out, valueSamples(tallies)...)
 }
 
-// Entry returns the value of a key, and creates it if it is missing.
+// Entry returns the value of a key, and first creates the value if the key is missing.
 func Entry[K comparable, V any](m map[K]*V, k K) *V {
 	if m[k] == nil {
 		m[k] = new(V)

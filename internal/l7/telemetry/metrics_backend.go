@@ -18,7 +18,7 @@ type Backend struct {
 // Reset. Other backends that map to the same slot are counted directly in their Backend. Any thread may call Flush, but
 // only the owning thread may call the other methods.
 type Batch struct {
-	owners [batchSlots]*Backend // the thread changes them under mu
+	owners [batchSlots]*Backend // the owning thread changes the entries under mu
 
 	mu     sync.Mutex // guards counts
 	counts [batchSlots]batchCounts
@@ -31,7 +31,7 @@ type batchCounts struct {
 	times    histogramSum
 }
 
-// Request counts a request to b. number selects the slot; the backends of a pool should have consecutive ones.
+// Request counts a request to b. number selects the slot, so the backends of a pool should have consecutive numbers.
 func (t *Batch) Request(b *Backend, number int) {
 	c := t.lock(b, number)
 	if c == nil {
@@ -54,7 +54,7 @@ func (t *Batch) Response(b *Backend, number int, d time.Duration) {
 	t.mu.Unlock()
 }
 
-// lock returns the counts of b with mu locked, or nil if another backend has the slot.
+// lock locks mu and returns the counts of b. It returns nil if another backend has the slot.
 func (t *Batch) lock(b *Backend, number int) *batchCounts {
 	i := uint(number) % batchSlots
 	if owner := t.owners[i]; owner != b && owner != nil {
@@ -83,7 +83,7 @@ func (t *Batch) Flush() {
 	}
 }
 
-// Reset flushes the counts and frees all slots, so that the backends that are busy now can take them.
+// Reset flushes the counts and frees all slots, so that the backends that are busy now can take the slots.
 func (t *Batch) Reset() {
 	t.Flush()
 	t.mu.Lock()

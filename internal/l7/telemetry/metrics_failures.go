@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Cause describes the request's outcome, without its route. failed is true for an error or a rejection. It is false if
-// the client disconnects, or if the configuration asks for the 5xx, as with a maintenance page.
+// Cause describes the request's outcome, without the route. failed is true for an error or a rejection. failed is false
+// if the client disconnects, or if the configuration asks for the 5xx, as with a maintenance page.
 func (o *Record) Cause() (c stats.Cause, failed bool) {
 	c = stats.Cause{Pool: o.Pool, Backend: o.Backend, Status: o.Status, GRPC: stats.ParseGRPCCode(o.GRPCStatus), Reason: o.Reason}
 	blamesClient := o.Reason != "" && o.Source == l7.FromClient || o.Reason == lb.NoRoute || o.Reason == lb.AccessDenied
@@ -41,8 +41,8 @@ type failureKey struct {
 	cause stats.Cause   // without the route's name, which takes time to render
 }
 
-// maxCauses limits the distinct causes of errors, and separately those of rejections. Once half of the limit is used,
-// new causes omit their backend.
+// maxCauses limits the number of distinct error causes, and separately the number of rejection causes. Once half of the
+// limit is used, new causes omit their backend.
 const maxCauses = stats.MaxFailures / 2
 
 // Failed counts a request that has failed on a route, which may be nil.
@@ -70,7 +70,7 @@ func (t *Tally) Failed(route *config.Route, cause stats.Cause) {
 	}
 }
 
-// take returns the counts, and begins new ones.
+// take returns the counts, and restarts counting from zero.
 func (f *failures) take() map[failureKey]*uint64 {
 	f.mu.Lock()
 	errors, rejections := f.errors, f.rejections
@@ -91,7 +91,8 @@ type failureTotal struct {
 	grewAt time.Time
 }
 
-// failuresIdle is the time after which a worker forgets a cause. The supervisor has long read it by then.
+// failuresIdle is the time after which a worker forgets a cause. By then the supervisor has long since read the cause's
+// count.
 const failuresIdle = 2 * time.Minute
 
 // Collect adds the new counts of the threads, and returns the totals of the causes that have occurred recently.

@@ -39,9 +39,9 @@ const (
 // slots holds a thread's counts that Breakdowns.Collect has not taken yet, keyed by a pointer into the configuration.
 // Only keys with recent requests occupy a slot, so the memory does not depend on the number of routes.
 //
-// Only the loop fills a slot, and only Collect frees it, so they need no lock. There is one race: Collect may free an
-// idle slot after a request has looked it up but before the request is counted. That request then counts for the slot's
-// next key, which is usually the same key again.
+// Only the loop fills a slot, and only Collect frees a slot, so the slots need no lock. There is one race: Collect may
+// free an idle slot after a request has looked the slot up but before the request is counted. That request then counts
+// for the slot's next key, which is usually the same key again.
 type slots[K any] struct {
 	all [slotCount]struct {
 		key    atomic.Pointer[K] // nil if the slot is free

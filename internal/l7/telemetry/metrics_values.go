@@ -17,8 +17,8 @@ const (
 	maxValue      = 1e15 // keeps sums finite
 )
 
-// valueBounds are the upper bounds of the buckets. All workers must use the same bounds, so these span seconds, counts
-// and bytes alike.
+// valueBounds are the upper bounds of the buckets. All workers must use the same bounds, so one list has to cover
+// seconds, counts and bytes alike.
 var valueBounds = [...]float64{0, .0001, .0003, .001, .003, .01, .03, .1, .3, 1, 3, 10, 30, 100, 300, 1e3, 3e3, 1e4, 3e4, 1e5, 3e5,
 	1e6, 3e6, 1e7, 3e7, 1e8, 3e8, 1e9}
 

@@ -11,10 +11,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A flight recorder is shared memory that survives the end of its process. It has the
-// last requests of each thread and some counters, to find the cause of a crash. Each
-// thread writes its own part without synchronization, because the memory is only read
-// after the end of the process.
+// A flight recorder is shared memory that survives the end of its process. The recorder holds the last requests of each
+// thread and some counters, which help to find the cause of a crash. Each thread writes its own part without
+// synchronisation, because the memory is read only after the process has ended.
 const (
 	recorderMagic    = 0x6c626466
 	recorderVersion  = 1  // version of the memory layout
@@ -37,8 +36,7 @@ type Recorder struct {
 	failed uint64 // requests that ended with a 5xx or without a response
 }
 
-// NewRecorders divides the memory of a recorder among threads. If it is too small, nothing
-// is recorded.
+// NewRecorders divides a recorder's memory among threads. If the memory is too small, nothing is recorded.
 func NewRecorders(mem []byte, threads int) []Recorder {
 	all := make([]Recorder, threads)
 	if len(mem) < RecorderSize(threads) {
@@ -104,9 +102,8 @@ func pathOf(target string) string {
 	return path
 }
 
-// ReadRecorder reads a recorder after the end of its process. It returns the last requests
-// of all threads, newest first, and the sums of their counters. The result is empty if
-// mem is no recorder.
+// ReadRecorder reads a recorder after its process has ended. It returns the last requests of all threads, newest first,
+// and the sums of the threads' counters. The result is empty if mem does not hold a recorder.
 func ReadRecorder(mem []byte) (f stats.Recording) {
 	f.Requests = []stats.RecordedRequest{} // an empty list in JSON, not null
 	le := binary.LittleEndian

@@ -34,7 +34,7 @@ func NewRedactor(patterns []string) Redactor {
 	return Redactor{httpfield.NewGlobs(patterns)}
 }
 
-// Text returns text with its secrets masked. If there are any, the result is appended to *memory, and stays valid until
+// Text masks the secrets in text. If text has any secrets, the result is appended to *memory, and stays valid until
 // *memory is overwritten. A text without a query costs one search for "?".
 //
 // A query runs from a "?" to the end of its line. A parameter name also starts after separators that only some backends

@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// appendSpanName appends the span's name, and opens its attribute list with the method. Unknown methods are replaced,
-// because trace stores index both the name and the method, and clients can invent any number of methods.
+// appendSpanName appends the span's name, and opens the span's attribute list with the method. Unknown methods are
+// replaced, because trace stores index both the name and the method, and clients can invent any number of methods.
 func appendSpanName(dst []byte, method, pattern string) []byte {
 	name, original := method, ""
 	switch method {
@@ -53,7 +53,7 @@ func spanVersion(v l7.Version) string {
 	return text
 }
 
-// appendAttribute appends an attribute with a string, unless that is empty.
+// appendAttribute appends a string attribute, unless the value is empty.
 func appendAttribute(dst []byte, key, value string) []byte {
 	if value == "" {
 		return dst
@@ -61,7 +61,7 @@ func appendAttribute(dst []byte, key, value string) []byte {
 	return append(appendMember(appendAttributeKey(dst, key), `{"stringValue":`, value), "}}"...)
 }
 
-// appendNumberAttribute appends an attribute with an integer, unless that is 0.
+// appendNumberAttribute appends an integer attribute, unless the value is 0.
 func appendNumberAttribute(dst []byte, key string, value int64) []byte {
 	if value == 0 {
 		return dst
@@ -70,7 +70,7 @@ func appendNumberAttribute(dst []byte, key string, value int64) []byte {
 	return append(strconv.AppendInt(dst, value, 10), `"}}`...)
 }
 
-// appendAddressAttribute appends an attribute with an IP address, unless that is invalid.
+// appendAddressAttribute appends an IP address attribute, unless the address is invalid.
 func appendAddressAttribute(dst []byte, key string, value netip.Addr) []byte {
 	if !value.IsValid() {
 		return dst
