@@ -19,8 +19,8 @@ import (
 //
 // The handshake runs on its own goroutine and blocks on Wire's buffers. After handshakeDone everything runs on the
 // loop, and output is collected and encrypted at the end of each turn. If the record layer (package tlsrecord) has
-// taken over, it encrypts and decrypts. Otherwise input from the socket goes into Wire, and crypto/tls reads from there
-// until no input is left.
+// taken over, that layer encrypts and decrypts. Otherwise input from the socket goes into Wire, and crypto/tls reads
+// from Wire until no input is left.
 type Conn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
@@ -73,11 +73,12 @@ const recordSize = tlsrecord.MaxPlaintext
 var _ loop.Transport = (*Conn)(nil)
 
 // Accept starts the server side of a handshake on the connected socket raw. The callbacks in config must use Wire.Admit
-// and Wire.LimitSignature. Their ClientHelloInfo.Conn is the Wire, whose Value field holds value. done runs on the
-// loop, never from within this call, and not at all if the connection is closed first. The caller must set the user.
+// and Wire.LimitSignature. In these callbacks, ClientHelloInfo.Conn is the Wire, and Wire.Value holds the value
+// argument. done runs on the loop, never from within this call, and not at all if the connection is closed first. The
+// caller must call SetUser.
 //
 // takeOver allows the record layer to take over after the handshake. Session tickets then use the keys in config, even
-// if its GetConfigForClient returns other keys.
+// if config.GetConfigForClient returns other keys.
 func Accept(l *loop.Loop, gates *Gates, raw *loop.Conn, config *tls.Config, takeOver bool, owner fairshare.Client, value any,
 	done func(error)) *Conn {
 	c := newConn(l, gates, raw, done)
@@ -319,9 +320,9 @@ func (c *Conn) SetUser(u loop.User) {
 }
 
 // Write collects small pieces, which are encrypted as one record at the end of the turn. If the collected output
-// reaches the size of a record, Write encrypts it at once. That hands the output to the socket, which calls Writable
-// only for output that it has buffered itself. If large output stayed here, a caller could pause because of Buffered
-// and never get Writable.
+// reaches the size of a record, Write encrypts the output at once and hands it to the socket. The reason is that the
+// socket calls Writable only for output in its own buffer. If large output stayed in the Conn, a caller could pause
+// because of Buffered and never get Writable.
 func (c *Conn) Write(p []byte) {
 	switch {
 	case c.state == tlsRenegotiating:
@@ -370,7 +371,8 @@ func (c *Conn) flushWith(p []byte, mutable bool) {
 // with a KeyUpdate, 29 in TLS 1.2 with GCM, and 69 with CBC.
 const recordOverhead = 80
 
-// maxSealed is how much plaintext is encrypted into one buffer. It fits the largest read plus its framing.
+// maxSealed is how much plaintext is encrypted into one buffer. The size is enough for the largest read plus its
+// framing.
 const maxSealed = loop.MaxIO + 4<<10
 
 // writeRecords encrypts p, and writes several records with one system call. Errors are ignored, because Wire accepts
@@ -433,8 +435,8 @@ func (c *Conn) Resume() {
 	}
 }
 
-// resumeRaw resumes reading from the socket unless the user has paused it. It does nothing after Close, because raw may
-// by then have been reused for another connection.
+// resumeRaw resumes reading from the socket unless the user has paused reading. resumeRaw does nothing after Close,
+// because raw may by then have been reused for another connection.
 func (c *Conn) resumeRaw() {
 	if !c.paused && c.state != tlsClosed {
 		c.raw.Resume()
@@ -461,7 +463,7 @@ func (c *Conn) sendCloseNotify() {
 			c.sealCloseNotify()
 			return
 		}
-		_ = c.conn.CloseWrite() // fails only if it was sent before, or after a failed handshake
+		_ = c.conn.CloseWrite() // fails only if close_notify was sent before, or after a failed handshake
 		c.Wire.flush()
 	}
 }

@@ -48,7 +48,7 @@ func RemoteAlert(code uint8) error {
 	return &net.OpError{Op: "remote error", Err: tls.AlertError(code)}
 }
 
-// NoteServerName records the name in a ClientHello, because crypto/tls reports it only after it has accepted the
+// NoteServerName records the name in a ClientHello, because crypto/tls reports the name only after accepting the
 // version and the cipher.
 func (w *Wire) NoteServerName(name string) {
 	w.Mu.Lock()

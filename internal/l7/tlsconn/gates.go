@@ -17,7 +17,7 @@ import (
 // computes, not while it waits for its peer.
 //
 // When more clients arrive than the CPUs can serve, the worker must reject them before it has spent work on them. So
-// each kind of work has its own gate, and a crowd of new clients fills only the first.
+// each kind of work has its own gate, and a crowd of new clients fills only the Full gate.
 type Gates struct {
 	Full    *fairshare.Gate // new clients, from their ClientHello to the signature
 	Resumed *fairshare.Gate // clients that may resume a session, until it turns out that they need a signature
@@ -67,8 +67,8 @@ func AwaitSlot(ctx context.Context, gate *fairshare.Gate, owner fairshare.Client
 	return nil
 }
 
-// Admit waits until the worker has time for a new client, or rejects it. The server's GetConfigForClient must call it,
-// because that is the last step before the key exchange.
+// Admit waits until the worker has time for a new client, or rejects the client. The server's GetConfigForClient must
+// call Admit, because that callback is the last step before the key exchange.
 func (w *Wire) Admit(hello *tls.ClientHelloInfo) error {
 	if MayResume(hello) {
 		return w.enter(w.gates.Resumed)

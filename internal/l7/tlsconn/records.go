@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
 )
 
-// takeOver replaces crypto/tls by the record layer after the handshake, or notes why it cannot.
+// takeOver replaces crypto/tls by the record layer after the handshake, or notes why the replacement is impossible.
 func (c *Conn) takeOver(s tls.ConnectionState) {
 	w := c.Wire
 	capture := w.capture
@@ -37,8 +37,8 @@ func (c *Conn) takeOver(s tls.ConnectionState) {
 	}
 }
 
-// HasRecordLayer reports whether the record layer has taken the connection over. If it has not by the end of the
-// handshake, the connection can never move to another process.
+// HasRecordLayer reports whether the record layer has taken the connection over. If the result is false at the end of
+// the handshake, the connection can never move to another process.
 func (c *Conn) HasRecordLayer() bool { return c.layer != nil }
 
 // Fallback returns why the connection stays with crypto/tls after its handshake, or "".
@@ -149,7 +149,8 @@ func (c *Conn) decryptStored(data []byte) ([]byte, error) {
 	return data, err
 }
 
-// decrypt appends the data of whole records in p to data, within its capacity, and returns the other records as rest.
+// decrypt decrypts the whole records in p, and appends their plaintext to data as long as data has capacity. It returns
+// the remaining records as rest.
 func (c *Conn) decrypt(data, p []byte) (_, rest []byte, err error) {
 	for {
 		size, err := c.layer.Size(p)
@@ -167,7 +168,7 @@ func (c *Conn) decrypt(data, p []byte) (_, rest []byte, err error) {
 			// Only crypto/tls can store a backend's session tickets. So crypto/tls also reads a copy of each record,
 			// until the first application data arrives.
 			c.Wire.borrow(p[:size])
-			_, _ = c.conn.Read(data[:1]) // if it rejects a ticket, that ticket is simply not stored
+			_, _ = c.conn.Read(data[:1]) // if crypto/tls rejects a ticket, that ticket is simply not stored
 			c.Wire.borrow(nil)
 		}
 		data, p = data[:len(data)+len(opened)], p[size:]
@@ -234,8 +235,8 @@ const (
 	// firstShrink is how long after the handshake the key schedules are first dropped, even if they are in use. Many
 	// connections go silent after one request, and a wave of them should not grow the heap.
 	firstShrink = 100 * time.Millisecond
-	// shrinkEvery is how long a connection must go without a record before they are dropped again. All connections
-	// share the timer's wake-ups.
+	// shrinkEvery is how long a connection must go without a record before the key schedules are dropped again. All
+	// connections share the timer's wake-ups.
 	shrinkEvery = 2 * time.Second
 )
 

@@ -1,10 +1,9 @@
 package tlsconn
 
-// IIS and Apache may request a client certificate only after they have read a request that
-// needs one. They do so by a second handshake within the TLS 1.2 connection (RFC 5246,
-// section 7.4.1.1). crypto/tls performs it inside of Read, which must be able to block. So
-// when a handshake record arrives, a goroutine reads from the connection until the
-// backend's Finished message has arrived. Writes wait for that.
+// IIS and Apache may request a client certificate only after they have read a request that needs the certificate. They
+// do so by a second handshake within the TLS 1.2 connection (RFC 5246, section 7.4.1.1). crypto/tls performs that
+// handshake inside Read, so Read must be able to block. Therefore, when a handshake record arrives, a goroutine reads
+// from the connection until the backend's Finished message has arrived. Writes wait until then.
 
 // recordScanner finds the boundaries and types of TLS 1.2 records from their headers, which are not encrypted.
 type recordScanner struct {

@@ -5,7 +5,8 @@ import (
 	"crypto/x509"
 )
 
-// session holds the results of a handshake, in a fraction of the memory of tls.ConnectionState. It never changes.
+// session holds the results of a handshake, in a fraction of the memory of tls.ConnectionState. A session never
+// changes.
 type session struct {
 	alpn, serverName string
 	peer             *peerCertificates // nil if the peer sent none
@@ -30,7 +31,7 @@ func sessionOf(s tls.ConnectionState) session {
 
 // blankState is an empty tls.ConnectionState whose ExportKeyingMaterial returns an error. On the zero value, that
 // method would panic. The state comes from a connection that permits renegotiation, because crypto/tls returns the
-// error for those.
+// error for such connections.
 var blankState = tls.Client(nil, &tls.Config{Renegotiation: tls.RenegotiateOnceAsClient}).ConnectionState()
 
 func (d *session) state() tls.ConnectionState {

@@ -13,10 +13,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/tlsrecord"
 )
 
-// State is the TLS state of a connection on its way to another process. It contains keys, so fmt and slog print none of
-// it.
+// State is the TLS state of a connection on its way to another process. A State contains keys, so fmt and slog print
+// none of its fields.
 //
-// At most one process may ever attach a State, because two would encrypt different records with the same nonce.
+// At most one process may ever attach a State, because two processes would encrypt different records with the same
+// nonce.
 type State struct {
 	Records tlsrecord.State `json:"records"` // version, suite, keys, sequence numbers and a pending KeyUpdate
 
@@ -47,7 +48,7 @@ func (c *Conn) CanDetach() bool {
 		(c.readErr == nil || c.readErr == io.EOF || c.readErr == ErrTruncated)
 }
 
-// Detach closes c, destroys its keys, and returns its socket, the ciphertext that is not sent yet, and its state.
+// Detach closes c and destroys c's keys. It returns the socket, the ciphertext that is not sent yet, and the TLS state.
 func (c *Conn) Detach() (fd int, unsent []byte, s *State) {
 	c.flushPlaintext()
 	d := &c.session
@@ -90,7 +91,7 @@ func encodeChain(chain []*x509.Certificate) [][]byte {
 
 // Attach continues a connection on raw, which must be initialised and already hold the unsent output. s must come from
 // Detach or have passed Check. Attach wipes the keys in s, and panics if it gets the same State again. The caller must
-// set the user at once.
+// call SetUser at once.
 //
 // Any carried-over input, and a close_notify that was received earlier, are delivered through Loop.Later. The socket
 // itself reports an earlier FIN again.

@@ -95,8 +95,8 @@ func (w *Wire) Read(p []byte) (int, error) {
 	return 0, errWouldBlock
 }
 
-// readHandshake blocks until there is input. It releases its slot meanwhile, so that other
-// handshakes can compute.
+// readHandshake blocks until there is input. It releases the handshake's slot meanwhile, so that other handshakes can
+// compute.
 func (w *Wire) readHandshake(p []byte) (int, error) {
 	w.Mu.Lock()
 	defer w.Mu.Unlock()
@@ -251,8 +251,8 @@ func (memoryAddr) Network() string { return "memory" }
 func (memoryAddr) String() string  { return "memory" }
 
 // crypto/tls sends the TLS 1.3 session ticket with the handshake. A client that only writes, such as a log shipper,
-// never reads it. When that client closes, its kernel sees unread input, sends an RST, and discards the data that it
-// has not sent yet. So Wire withholds the ticket until its next write.
+// never reads the ticket. When that client closes, its kernel sees unread input, sends an RST, and discards the
+// client's unsent data. So Wire withholds the ticket until the server's next write.
 
 const (
 	encryptedRecord = 23 // the type of every encrypted record in TLS 1.3
@@ -261,7 +261,7 @@ const (
 	shortFinished, longFinished = 53, 69
 )
 
-// withholdTicket removes the session ticket from a server's handshake records and stores it. It returns the other
+// withholdTicket removes the session ticket from a server's handshake records, stores the ticket, and returns the other
 // records. The ticket is the last record, and either follows Finished or is written on its own.
 func (w *Wire) withholdTicket(p []byte) []byte {
 	for at, mayFollow := 0, true; at+recordPrefix <= len(p); {
