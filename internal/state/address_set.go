@@ -8,8 +8,8 @@ import (
 )
 
 // AddressSet is an immutable set of backend addresses. It holds their 64-bit hashes in ascending order. Comparing two
-// sets, or sending one to a worker, therefore touches only 8 bytes per backend. With a map and 10 000 backends, these
-// two operations took most of the CPU time of a change.
+// sets, or sending a set to a worker, therefore touches only 8 bytes per backend. When the set was a map, these two
+// operations took most of the CPU time of a change with 10 000 backends.
 type AddressSet []byte
 
 const hashSize = 8
@@ -39,8 +39,8 @@ func (s AddressSet) Contains(address string) bool {
 	return i < s.Len() && at(i) == want
 }
 
-// hashAddress hashes a backend address. It must not change between versions, because old workers get their state from a
-// new supervisor.
+// hashAddress hashes a backend address. The hash function must not change between versions, because old workers get
+// their state from a new supervisor.
 func hashAddress(address string) uint64 {
 	h := fnv.New64a()
 	h.Write([]byte(address))

@@ -1,8 +1,8 @@
 // Package state holds the facts that decide where traffic goes and that can change without a reload. For example, a
 // backend fails its check, an operator drains it, or a canary gets a larger share.
 //
-// The node collects them in a [State] and sends that to its workers. [Select] turns them into the backends of a pool
-// that may get traffic:
+// The node collects these facts in a [State] and sends the State to its workers. From the facts, [Select] determines
+// which backends of a pool may get traffic:
 //
 //	for _, b := range pool.Backends {
 //		facts = append(facts, s.Backend(b.ID(pool.Name), b.Weight, b.Backup))

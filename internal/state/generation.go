@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Generation names one edit of the configuration: a counter and the node that
-// made it. Its text form is "42@edge-1".
+// Generation names one edit of the configuration by a counter and by the node that made the edit. The text form is
+// "42@edge-1".
 type Generation struct {
 	Counter uint64
 	Node    string
@@ -42,7 +42,7 @@ func (g *Generation) UnmarshalText(b []byte) error {
 // services. Reloading a node's settings does not change the revision.
 type Revision struct {
 	// Generation is the name that operators see. It consists of the revision's number and the node on which the edit
-	// was made. It is zero until the shared configuration is in a store.
+	// was made. Generation is zero until the shared configuration is in a store.
 	Generation Generation `json:"generation,omitzero"`
 	// Incarnation identifies the store that ordered the edit. It is 0 if no store did.
 	Incarnation uint64 `json:"incarnation,omitempty"`
@@ -64,7 +64,7 @@ func (r Revision) Unrelated(o Revision) bool {
 // IsZero reports whether r is the zero value, which names no revision.
 func (r Revision) IsZero() bool { return r == Revision{} }
 
-// Compare orders revisions. An edit in a recovered store is newer than all edits in the stores before it.
+// Compare orders revisions. An edit in a recovered store is newer than all edits in earlier stores.
 func (r Revision) Compare(o Revision) int {
 	return cmp.Or(cmp.Compare(r.Incarnation, o.Incarnation), r.Inherited.Compare(o.Inherited),
 		cmp.Compare(r.Generation.Counter, o.Generation.Counter))

@@ -73,8 +73,8 @@ func Select(p Policy, backends []Backend) Selection {
 // selectFirst selects the backend of a pool with a single writer, such as the primary of a database.
 //
 // A backend without a check result does not start serving, because it may be a standby. But it may also be the writer.
-// So after startup, while no backend is serving yet, the backends listed after it wait for its result. Otherwise the
-// backend with the fastest check would get the first writes.
+// So after startup, while no backend is serving yet, the backends listed after an unchecked backend wait for that
+// backend's result. Without this wait, the backend with the fastest check would get the first writes.
 //
 // A busy backend serves if no other can take over.
 func (s *Selection) selectFirst(p Policy, backends []Backend) {
@@ -103,8 +103,8 @@ func (s *Selection) selectFirst(p Policy, backends []Backend) {
 	}
 }
 
-// selectBusy selects the busy backend that is already serving, or else the first busy one, preferring those that are
-// not backups.
+// selectBusy selects the busy backend that is already serving, or else the first busy backend. Backends that are not
+// backups are preferred.
 func (s *Selection) selectBusy(backends []Backend) {
 	for i, b := range backends {
 		if s.Verdicts[i] != Busy || b.Superseded {
@@ -121,8 +121,8 @@ func (s *Selection) selectBusy(backends []Backend) {
 	s.mark(s.Selected, LastResort)
 }
 
-// selectPrimary selects the primary b, at index i, if it can serve, and otherwise no backend. Only the supervisor may
-// replace a primary, because all nodes must agree on it.
+// selectPrimary selects the primary b, which has index i. If b cannot serve, no backend is selected. Only the
+// supervisor may replace a primary, because all nodes must agree on the primary.
 func (s *Selection) selectPrimary(p Policy, b Backend, i int) {
 	v := s.Verdicts[i]
 	s.mark(s.Healthy, NotPrimary)
@@ -167,8 +167,8 @@ func PolicyOf(p *config.Pool) Policy {
 func (p Policy) awaits(b Backend) bool { return p.AwaitsCheck && b.Health == lb.Unknown && !b.Serves }
 
 // primary returns the index of the only backend that may serve, or -1 if the list order decides. A worker receives a
-// new configuration before the state that names its primary, so in the meantime it keeps the backend that is already
-// serving.
+// new configuration before the state that names the pool's primary, so in the meantime the worker keeps the backend
+// that is already serving.
 func (p Policy) primary(backends []Backend) int {
 	if !p.KeepsPrimary {
 		return -1
@@ -186,7 +186,7 @@ type Backend struct {
 	Health     lb.Health
 	Admin      Admin
 	Ejected    bool // ejected because its requests are failing
-	Serves     bool // it was selected last time, so it continues while a changed check has no result
+	Serves     bool // the backend was selected last time, so it keeps serving while a changed check has no result
 	Primary    bool // see State.Primaries
 	Superseded bool // a newer configuration has a different writer; see State.Writers
 }
@@ -261,7 +261,7 @@ const (
 	Down
 	Busy
 	Ejected
-	Unchecked       // it has to pass its check first
+	Unchecked       // the backend has to pass its check first
 	BehindUnchecked // balance: first waits for the check of an earlier backend
 	Standby         // balance: first uses another backend
 	NotPrimary      // another backend is the primary, whatever this one claims

@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// Admin is an operator override for a backend. It has priority over the configuration,
-// survives restarts, and appears in the status.
+// Admin is an operator override for a backend. The override has priority over the configuration, survives restarts, and
+// appears in the status.
 type Admin struct {
 	Drain bool      `json:"drain,omitempty"` // no new requests; current ones finish
 	Since time.Time `json:"since,omitzero"`  // start of the drain
@@ -40,15 +40,16 @@ func (a Admin) EndsSessions() bool { return a.Disable || a.Drain && !a.KeepSessi
 
 // State is what the workers need besides the configuration, mainly observed health and operator overrides.
 type State struct {
-	// Health lists the backends that fail their check, and Up has, for each pool, those that pass it. HealthOf combines the two.
+	// Health lists the backends that fail their check. Up lists, for each pool, the backends that pass. HealthOf
+	// combines the two maps.
 	Health map[lb.BackendID]lb.Health `json:"health,omitempty"`
 	Up     map[string]AddressSet      `json:"up,omitempty"`
 
 	Admin map[lb.BackendID]Admin `json:"admin,omitempty"`
 	// Primaries maps each pool with config.Pool.KeepsPrimary to the address of the only backend that may serve it.
 	Primaries map[string]string `json:"primaries,omitempty"`
-	// Writers maps each pool with balance: first to the addresses that may serve it. Only draining workers get it,
-	// because they may run an older configuration in which a different backend comes first.
+	// Writers maps each pool with balance: first to the addresses that may serve the pool. Only draining workers get
+	// this map, because they may run an older configuration in which a different backend comes first.
 	Writers map[string][]string `json:"writers,omitempty"`
 	// Draining is set while the node drains. Responses then carry Connection: close, and HTTP/2 connections get GOAWAY.
 	Draining bool `json:"draining,omitempty"`
@@ -63,11 +64,11 @@ type State struct {
 	// Listeners lists the draining listeners, which reject new connections and ask open ones to close. The value is
 	// true once drain.timeout has passed, and the remaining connections are then closed.
 	Listeners map[string]bool `json:"listeners,omitempty"`
-	// SessionKey is the secret for sticky session cookies, and is the same on all nodes. If it is nil, each process
-	// creates its own.
+	// SessionKey is the secret for sticky session cookies, and is the same on all nodes. If SessionKey is nil, each
+	// process creates its own key.
 	SessionKey []byte `json:"session_key,omitempty"`
 	// QUICSecret is the secret for QUIC connection IDs and resets, and is the same on all nodes. It is nil if no
-	// listener serves HTTP/3. Workers receive it with their UDP sockets.
+	// listener serves HTTP/3. Workers receive the secret with their UDP sockets.
 	QUICSecret []byte `json:"-"`
 	// Canaries maps each canary's config.Promote.ID to its share of the requests, from 0 to 1. The share replaces the
 	// weights of the split.
