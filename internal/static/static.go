@@ -40,8 +40,9 @@ func Filter(r *config.Route, log *slog.Logger) l7.Filter {
 	return f
 }
 
-// withSlash returns the client's URL with a final slash. The handler cannot build it, because it may have seen a
-// rewritten URL. The result is relative, so it stays correct behind any other proxy and cannot name another host.
+// withSlash appends a final slash to the client's URL. The handler cannot build this URL, because the handler may have
+// seen a rewritten URL. The result is relative, so it stays correct behind any other proxy and cannot name another
+// host.
 func withSlash(r *l7.Request) string {
 	return "./" + path.Base(r.Path()) + "/" + r.Target[len(r.Path()):]
 }
@@ -53,10 +54,11 @@ type folder struct {
 	logged   atomic.Int64 // number of the last logEvery period in which an error was logged
 }
 
-// logEvery is how often at most a route logs that it cannot read a file.
+// logEvery is the shortest interval at which a route logs that it cannot read a file.
 const logEvery = 10 * time.Second
 
-// diskCalls bounds the goroutines that wait for a disk. Each occupies a thread, and the runtime ends a process at 10 000.
+// diskCalls bounds the goroutines that wait for a disk. Each such goroutine occupies a thread, and the Go runtime ends
+// a process that has 10 000 threads.
 var diskCalls = make(chan struct{}, 256)
 
 func onDisk[T any](ctx context.Context, call func() (T, error)) (none T, err error) {
@@ -101,7 +103,7 @@ func (f *folder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	http.ServeContent(w, r, "", file.info.ModTime(), io.NewSectionReader(reader{r.Context(), file.File}, 0, file.info.Size()))
 }
 
-// nameOf returns the name below the root that a URL stands for, and whether it may be served.
+// nameOf returns the file name below the root that a URL stands for, and whether that file may be served.
 func (f *folder) nameOf(u *url.URL) (string, bool) {
 	escaped := l7.CanonicalPath(cmp.Or(u.RawPath, u.EscapedPath()))
 	for _, prefix := range f.prefixes {
@@ -126,7 +128,7 @@ type file struct {
 	isFallback bool
 }
 
-// find opens the file for a name. It opens the root each time, so that it follows a deploy at once.
+// find opens the file for a name. It opens the root folder each time, so that a deploy takes effect at once.
 func (f *folder) find(name string, endsWithSlash bool) (*file, error) {
 	root, err := os.OpenRoot(f.Root + "/")
 	if err != nil {
