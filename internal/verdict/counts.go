@@ -62,7 +62,8 @@ func (c *Counts) sum(from, to int) (sum float64) {
 // last adds up the newest n bands.
 func (c *Counts) last(n int) float64 { return c.sum(0, n) }
 
-// newest returns the first band with requests, which is also the number of empty bands before it.
+// newest returns the index of the first band with requests. The index equals the number of empty bands before that
+// band.
 func (c *Counts) newest() (band int) {
 	for band < bands && c[band] == 0 {
 		band++
@@ -128,9 +129,9 @@ func (r *Report) expected(c *Counts, n int) float64 {
 	return r.rate(c, from, from+min(max(from, 4*Step), time.Minute)) * from.Seconds()
 }
 
-// continues reports whether the failures in the newest n bands may still be going on. They count as stopped after a
-// pause that is long compared with their usual spacing. That takes a minute on a busy site, and up to half an hour on a
-// quiet one.
+// continues reports whether the failures in the newest n bands may still be going on. The failures count as stopped
+// after a pause that is long compared with their usual spacing. The pause must last a minute on a busy site, and up to
+// half an hour on a quiet site.
 func (r *Report) continues(failed *Counts, n int) bool {
 	pause := r.span(failed.newest())
 	usualPause := (r.span(failed.oldest(n)) - pause) / time.Duration(max(failed.last(n), 1))

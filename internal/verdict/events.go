@@ -36,7 +36,7 @@ type Tracker struct {
 
 type openProblem struct {
 	start       lb.Event
-	absentSince time.Time // zero while it lasts
+	absentSince time.Time // zero while the problem lasts
 }
 
 // NewTracker returns a Tracker that continues from the events of an earlier supervisor.

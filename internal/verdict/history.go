@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// History counts the requests of a node in each step of the last hour. Its exported fields pass to the next supervisor as JSON, so
-// that an upgrade hides no problem. Call Begin first. It is not safe for concurrent use.
+// History counts a node's requests in each step of the last hour. The exported fields pass to the next supervisor as
+// JSON, so that an upgrade hides no problem. Call Begin first. A History is not safe for concurrent use.
 type History struct {
 	StepBegan time.Time                `json:"step_began"`
 	Routes    map[string]*routeHistory `json:"routes"`
@@ -21,8 +21,8 @@ type History struct {
 	Edits     map[string]*Edit         `json:"edits"`
 
 	last     reading
-	recent   [2]reading // readings at the start of the previous step and of this one
-	marks    [2]reading // the same, for periods of markEvery steps
+	recent   [2]reading // readings at the start of the previous step and of the current step
+	marks    [2]reading // like recent, for periods of markEvery steps
 	advances int
 }
 
@@ -62,7 +62,7 @@ func (s *series) add(n uint64) {
 	(*s)[0] = uint32(min(uint64((*s)[0])+n, math.MaxUint32))
 }
 
-// shift makes all counts older by n steps, and reports whether none is left.
+// shift makes all counts older by n steps, and reports whether no count is left.
 func shift(n int, all ...*series) (empty bool) {
 	empty = true
 	for _, s := range all {
@@ -136,8 +136,8 @@ func (h *History) Add(now time.Time, s stats.Stats) {
 	}
 }
 
-// failure returns the series for a cause, and creates it if necessary. If there is no room, a new error replaces the
-// error that has been quiet longest. Rejections replace each other in the same way.
+// failure returns the series for a cause, and creates the series if necessary. If there is no room, a new error
+// replaces the error that has been quiet longest. Rejections replace each other in the same way.
 func (h *History) failure(cause stats.Cause) *series {
 	if i := slices.IndexFunc(h.Failures, func(f *failureHistory) bool { return f.Cause == cause }); i >= 0 {
 		return &h.Failures[i].Counts
@@ -188,8 +188,8 @@ func (h *History) age(n int) {
 	maps.DeleteFunc(h.Edits, func(_ string, e *Edit) bool { return e.Step >= steps })
 }
 
-// Changed records a new generation. edits is the result of EditedRoutes. Call Add first, so that requests from before
-// the change are not counted as coming after it.
+// Changed records a new generation. edits is the result of EditedRoutes. Call Add first, so that earlier requests are
+// not counted as coming after the change.
 func (h *History) Changed(text string, edits map[string]Edit) {
 	change := Change{Text: text}
 	h.Changes = slices.Insert(h.Changes[:min(len(h.Changes), maxChanges-1)], 0, change)
@@ -210,8 +210,8 @@ func (h *History) Changed(text string, edits map[string]Edit) {
 }
 
 // Report describes the traffic up to the last reading. The keys of inService are the backends to judge, and each value
-// becomes that backend's Backend.Bound. The remaining backends already have a problem, or an operator has excluded
-// them. pools maps each route to its pool.
+// becomes that backend's Backend.Bound. Backends are left out of inService if they already have a problem, or if an
+// operator has excluded them. pools maps each route to its pool.
 func (h *History) Report(node string, inService map[lb.BackendID]bool, pools map[string]string) *Report {
 	r := &Report{Node: node, Elapsed: h.elapsed(), Changes: slices.Clone(h.Changes),
 		Routes: map[string]Route{}, Caches: map[string]Cache{}, Edits: map[string]Edit{},

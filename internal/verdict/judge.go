@@ -55,8 +55,9 @@ func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	return problems, total.notes()
 }
 
-// isEditedEverywhere reports whether every node that gets requests for a route has applied an edit to it. In that case
-// only the sum shows the edit's effect, because visitors that one node lost may have gone to another.
+// isEditedEverywhere reports whether every node that gets requests for a route has applied an edit to the route. In
+// that case only the sum of the reports shows the edit's effect, because visitors that one node lost may have gone to
+// another node.
 func isEditedEverywhere(route string, reports []*Report) bool {
 	return !slices.ContainsFunc(reports, func(r *Report) bool {
 		_, isRequested := r.Routes[route]
@@ -99,9 +100,9 @@ func sameAs(p api.Problem) func(api.Problem) bool {
 	return func(other api.Problem) bool { return keyOf(p) == keyOf(other) }
 }
 
-// Fold lists each fault once. It drops duplicates, and merges each problem into the first problem that its PartOf
-// names. For example, the problem of a pool without a usable backend absorbs those of its down backends, and of the
-// routes that fail as a result.
+// Fold lists each fault once. It drops duplicates, and merges each problem into the first problem named in
+// Problem.PartOf. For example, the problem of a pool without a usable backend absorbs the problems of the pool's down
+// backends, and of the routes that fail as a result.
 func Fold(problems []api.Problem) []api.Problem {
 	var all []api.Problem
 	seen, bySubject := map[[2]string]bool{}, map[string]int{}
@@ -196,8 +197,8 @@ func whyRoute(name string) string {
 	return "lbctl why route " + quoted(name)
 }
 
-// quoted puts a route name in single quotes if it contains special characters, as the match conditions that name an
-// unnamed route do. The result suits both a sentence and a shell.
+// quoted puts a route name in single quotes if the name contains special characters. For example, an unnamed route is
+// named by its match conditions, which contain such characters. The result suits both a sentence and a shell.
 func quoted(name string) string {
 	if strings.Trim(strings.ToLower(name), "abcdefghijklmnopqrstuvwxyz0123456789-_.") == "" {
 		return name

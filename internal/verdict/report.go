@@ -10,7 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Report describes the recent traffic of one node, or the sum of several. It contains no text from clients.
+// Report describes the recent traffic of one node, or the summed traffic of several nodes. A Report contains no text
+// from clients.
 type Report struct {
 	Node    string        `json:"node"`
 	Elapsed time.Duration `json:"elapsed"` // time elapsed in the current step
@@ -48,11 +49,11 @@ type Cache struct {
 // Change is a new generation of the configuration.
 type Change struct {
 	Text string `json:"text"` // such as "generation 4@edge-1 (apply by alice)"
-	Step int    `json:"step"` // how many steps ago it took effect
+	Step int    `json:"step"` // how many steps ago the change took effect
 }
 
-// Edit describes how a change affects one route. It keeps its own exact counts, because the band that contains the
-// change mixes requests from before and after it.
+// Edit describes how a change affects one route. An Edit keeps its own exact counts, because the band that contains the
+// change mixes earlier and later requests.
 type Edit struct {
 	Change
 	Elapsed      time.Duration `json:"elapsed"`            // how far into its step the change took effect
@@ -87,8 +88,8 @@ type Backend struct {
 	Ejected  bool                 `json:"ejected,omitempty"`
 	Slowness int                  `json:"slowness,omitempty"` // as in stats.BackendLoad
 	Slowest  float64              `json:"slowest,omitempty"`  // lower bound on the slowest response, in seconds
-	// Bound means that a hash or session affinity selects the backend, so its requests are not a fair sample of the
-	// pool's.
+	// Bound means that a hash or session affinity selects the backend, so the backend's requests are not a fair sample
+	// of the pool's requests.
 	Bound bool `json:"bound,omitempty"`
 }
 
@@ -128,8 +129,8 @@ func sum(reports []*Report) *Report {
 	return total
 }
 
-// add merges another node's edit of the same route, keeping the change from the node that applied it first. Edits more
-// than two minutes apart count as different edits, and only the later one is kept.
+// add merges another node's edit of the same route, keeping the change from the node that applied the edit first. Edits
+// more than two minutes apart count as different edits, and only the later edit is kept.
 func (e *Edit) add(more Edit) {
 	const rollout = int(2 * time.Minute / Step)
 	switch {
@@ -172,7 +173,7 @@ func merge[K comparable, V any](sums *map[K]V, more map[K]V, add func(sum *V, mo
 	}
 }
 
-// entry returns the value for a key, and creates it if it is missing.
+// entry returns the value for a key, and first creates the value if the key is missing.
 func entry[K comparable, V any](m map[K]*V, key K) *V {
 	if m[key] == nil {
 		m[key] = new(V)

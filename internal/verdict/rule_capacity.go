@@ -19,7 +19,7 @@ const (
 	slowRoute   = 1.0
 )
 
-// quantile returns the bounds of the bucket with that quantile, in seconds. t may be nil.
+// quantile returns the bounds, in seconds, of the bucket that contains the quantile given by share. t may be nil.
 func quantile(t *stats.Timing, share float64) (low, high float64) {
 	if t == nil {
 		return 0, 0
@@ -64,8 +64,8 @@ func (r *Report) slowRoutes() (all []api.Problem) {
 	return all
 }
 
-// slowBackends reports the backends that the balancer of a worker has found slow. It makes no comparison of its own, and
-// only omits differences that are too small to call for an operator.
+// slowBackends reports the backends that a worker's balancer has found slow. slowBackends makes no comparison of its
+// own, and only omits differences that are too small to need an operator's attention.
 func (r *Report) slowBackends() (all []api.Problem) {
 	for _, id := range r.Long.backendIDs() {
 		b := r.Long.Backends[id]

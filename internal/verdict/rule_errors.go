@@ -15,7 +15,7 @@ import (
 const (
 	minFailures    = 5    // so that single errors raise no problem
 	minFailedShare = 0.05 // as in the alert CirqueErrors
-	fewFailures    = 3    // enough if they are a large share of the requests
+	fewFailures    = 3    // this many failures suffice if they are a large share of the requests
 )
 
 // A tally counts the requests in a period, and how many of them failed.
@@ -26,14 +26,14 @@ type tally struct {
 
 func (t tally) share() float64 { return t.failed / max(t.requests, t.failed, 1) }
 
-// isHigh reports whether there are too many failures. Fewer are needed if they are a third of the requests, because the
-// balancer soon avoids such a backend.
+// isHigh reports whether there are too many failures. Fewer failures suffice if they make up a third of the requests,
+// because the balancer soon avoids such a backend.
 func (t tally) isHigh() bool {
 	return t.failed >= minFailures && t.share() >= minFailedShare || t.failed >= fewFailures && t.share() >= 1.0/3
 }
 
 // outlasts reports whether the problem in t still holds, given the newest requests. The problem ends after an unbroken
-// run of successes. The run must be long enough that, at the old failure rate, a few of its requests would have failed.
+// run of successes. The run must be so long that a few requests in it would have failed at the old failure rate.
 func (t tally) outlasts(newest tally) bool {
 	return newest.failed > 0 || newest.requests*t.share() < fewFailures
 }
@@ -69,11 +69,11 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	firstWith := map[stats.Cause]string{}
 	for _, name := range sortedKeys(byRoute) {
 		route, isCounted := r.Routes[name]
-		if !isCounted { // it is beyond stats.MaxNodeSeries
+		if !isCounted { // the route is beyond the limit stats.MaxNodeSeries
 			route = r.Routes[stats.Other]
 		}
 		// Rejections by lbd are not counted as requests, so that a scanner cannot dilute the errors. Rejections by a
-		// backend are counted, because they show that it works.
+		// backend are counted, because they show that the backend works.
 		var failed Counts
 		var errors []Failure
 		for _, f := range byRoute[name] {
@@ -106,8 +106,8 @@ func (r *Report) routeErrors() (all []api.Problem) {
 	return all
 }
 
-// mainCause returns the most frequent cause in the newest n bands. It names a backend only if that backend accounts for
-// nearly all of those failures.
+// mainCause returns the most frequent cause in the newest n bands. The cause names a backend only if that backend
+// accounts for nearly all failures with this cause.
 func mainCause(all []Failure, n int) (main stats.Cause, count float64) {
 	inPool := map[stats.Cause]float64{}
 	for _, f := range all {
@@ -128,7 +128,7 @@ func mainCause(all []Failure, n int) (main stats.Cause, count float64) {
 }
 
 // changeBeforeErrors returns the configuration change that the errors began with, or "". Errors must have been rare
-// before the change, and must have started right after it.
+// before the change, and must have started right after the change.
 func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 	const earlierBands = 6
 	for _, c := range r.Changes {
@@ -146,7 +146,8 @@ func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 	return ""
 }
 
-// follows reports whether the first failure came right after a change. On a quiet site that can be minutes later.
+// follows reports whether the first failure came right after a change. On a quiet site, even a failure minutes later
+// can count.
 func (r *Report) follows(failure, change int, served *Counts) bool {
 	return failure >= 0 && served.sum(failure+1, change) < minFailures && r.span(change)-r.span(failure+1) <= 5*time.Minute
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// notes describes traffic that has suddenly stopped. These are not reported as problems, because a finished batch job,
-// a site that has moved or a cache purge looks the same as a fault.
+// notes describes traffic that has suddenly stopped. Such stops are not reported as problems, because a finished batch
+// job, a site that has moved or a cache purge looks the same as a fault.
 func (r *Report) notes() []string {
 	var silent, redirecting, uncached []string
 	for _, name := range sortedKeys(r.Routes) {
@@ -46,8 +46,8 @@ const (
 )
 
 // replaced detects that one outcome has taken the place of another, such as cache misses replacing hits. The counts in
-// `usual` must have fallen below a tenth of their steady rate, while the counts in `instead` made up the difference. It
-// returns for how many bands that has been so, and the steady rate.
+// `usual` must have fallen below a tenth of their steady rate, while the counts in `instead` made up the difference.
+// The results are the number of bands for which this has been true, and the steady rate.
 func (r *Report) replaced(usual, instead *Counts) (length int, rate float64) {
 	if instead.newest() >= minuteBands {
 		return 0, 0

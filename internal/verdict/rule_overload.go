@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// KindOverload is the kind of problem of a pool that gets more requests than it can serve.
+// KindOverload is the problem kind for a pool that gets more requests than it can serve.
 const KindOverload = "overload"
 
 // Queue describes a pool whose requests have had to wait during a window.

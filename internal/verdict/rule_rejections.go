@@ -14,13 +14,14 @@ import (
 
 // No number or share of 404s and 429s proves a fault, because one scanner can send a hundred times as many requests as
 // all real visitors. But a scanner's rejections come on top of the served requests, whereas a fault's rejections
-// replace them. So each rule in this file looks for a victim, which is a route that serves less than it used to.
+// replace served requests. So each rule in this file looks for a victim, which is a route that serves less than it used
+// to.
 
 // An outage is the evidence that some rejections harm a route.
 type outage struct {
 	victim string
-	bands  int    // number of bands since it began
-	change string // the change after which it began, or ""
+	bands  int    // number of bands since the outage began
+	change string // the change after which the outage began, or ""
 }
 
 func (r *Report) rejections() (all []api.Problem) {
@@ -51,7 +52,7 @@ func (r *Report) rejections() (all []api.Problem) {
 		o, f := worst[victim].outage, worst[victim].failure
 		cause, _ := mainCause(members[f.Cause], o.bands)
 		p := r.rejectionProblem(cause, &f.Counts, o)
-		if o.change != "" { // one filter on a listener hits all of its routes
+		if o.change != "" { // one filter on a listener hits all of the listener's routes
 			key := o.change + f.Cause.String()
 			firstWith[key] = cmp.Or(firstWith[key], p.Subject)
 			p.PartOf = append(p.PartOf, firstWith[key])
@@ -97,7 +98,7 @@ func (r *Report) rejectionProblem(cause stats.Cause, rejected *Counts, o outage)
 	return p
 }
 
-// outagesBy returns the routes that the rejections with one cause harm.
+// outagesBy returns an outage for each route that the rejections in f harm.
 func (r *Report) outagesBy(f *Failure) (all []outage) {
 	if f.Counts.last(bands) < minFailures || !r.continues(&f.Counts, bands) {
 		return nil
@@ -127,11 +128,12 @@ func (r *Report) gain(rejected *Counts, n int) float64 {
 	return rejected.last(n) - r.expected(rejected, n)
 }
 
-// afterEdit blames an edit of the victim, if the rejections began right after it. That is strong evidence, so a few requests suffice.
+// afterEdit blames an edit of the victim, if the rejections began right after the edit. Such timing is strong evidence,
+// so a few requests suffice.
 func (r *Report) afterEdit(f *Failure, victim string) outage {
 	edit, isOwn := r.Edits[victim], victim == f.Cause.Route
 	age := time.Duration(edit.Step)*Step + r.Elapsed - edit.Elapsed
-	if isOwn && !edit.Altered || !isOwn && !edit.Narrowed || age < Step { // visitors need a moment to show that it is harmless
+	if isOwn && !edit.Altered || !isOwn && !edit.Narrowed || age < Step { // visitors need a moment to show that the edit is harmless
 		return outage{}
 	}
 	route, band := r.Routes[victim], bandOf(edit.Step)
@@ -141,7 +143,8 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 	expected := edit.UsualRate * age.Seconds()
 
 	areNew := gain >= minFailures && gain >= rejected/2 && t.share() >= 0.2 && r.follows(first, band, &route.Served)
-	// If the route had no requests before the edit, only a filter that rejects its very first requests is suspect.
+	// If the route had no requests before the edit, only a filter that rejects the route's very first requests is
+	// suspect.
 	workedBefore := edit.ServedBefore >= fewFailures ||
 		isOwn && f.Cause.Reason != "" && route.Requests.sum(n, bands) == 0 && r.span(band)-r.span(first+1) < time.Minute
 	// The margin is two standard deviations of a count of random arrivals.
@@ -152,19 +155,19 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 	return outage{victim, n, edit.Text}
 }
 
-// stillRejects reports whether the rejections in the newest n bands are still going on. t gives their share of the
-// requests.
+// stillRejects reports whether the rejections in the newest n bands are still going on. t gives the rejections' share
+// of the requests.
 func (r *Report) stillRejects(f *Failure, victim *Route, t tally, n int) bool {
 	recent := tally{failed: f.Counts.last(shortBands), requests: f.Counts.last(shortBands) + victim.Served.last(shortBands)}
 	hasRecovered := recent.requests >= 4*minFailures && recent.share() < t.share()/4 // a scanner may keep the rejections from ending
 	return !hasRecovered && r.continues(&f.Counts, n) && t.outlasts(tally{requests: victim.Served.last(f.Counts.newest())})
 }
 
-// minDisplaced is the number of requests that a route must lose if no edit of it is to blame.
+// minDisplaced is the number of requests that a route must lose if no edit of the route is to blame.
 const minDisplaced = 15
 
-// onsets returns each n for which the rejections rose n bands ago. If needsChange is set, it returns only those that
-// coincide with a configuration change.
+// onsets returns each n for which the rejections rose n bands ago. If needsChange is set, it returns only the onsets
+// that coincide with a configuration change.
 func (r *Report) onsets(f *Failure, needsChange bool) (all []int) {
 	for n := shortBands; n < bands; n++ {
 		if f.Counts[n-1] > 0 && (!needsChange || r.changeAround(n) != "") && r.gain(&f.Counts, n) >= minDisplaced &&
@@ -196,7 +199,7 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 	const maxRepeats = 5 // clients retry, but far more rejections per lost request must have another source
 	route, highest := r.Routes[victim], 0.0
 	served := &route.Served
-	if victim != f.Cause.Route { // the victim no longer sees them at all
+	if victim != f.Cause.Route { // the victim no longer sees the rejected requests at all
 		served = &route.Requests
 	}
 	for _, n := range onsets {
@@ -229,7 +232,7 @@ func isUnusual(c stats.Cause) bool {
 // worked.
 func (r *Report) unusual(f *Failure) outage {
 	edit := r.Edits[f.Cause.Route]
-	if !isUnusual(f.Cause) || edit.Altered && bandOf(edit.Step) < f.Counts.newest() { // a later edit may have cured it
+	if !isUnusual(f.Cause) || edit.Altered && bandOf(edit.Step) < f.Counts.newest() { // a later edit may have fixed the cause
 		return outage{}
 	}
 	route := r.Routes[f.Cause.Route]
@@ -241,12 +244,12 @@ func (r *Report) unusual(f *Failure) outage {
 	return outage{}
 }
 
-// rejectsAlone returns the window in which a backend rejected nearly all requests while the rest of its pool served
-// them, or nil. A scanner cannot cause that in the long run, because its requests are spread over the pool. But a short
-// burst may all go to one backend, if the balancer happens to favour it or it has just returned from a drain. So two of
-// three signs must agree.
+// rejectsAlone returns the window in which a backend rejected nearly all of its requests while the rest of the pool
+// served theirs. It returns nil if there is no such window. A scanner cannot cause this pattern in the long run,
+// because a scanner's requests are spread over the pool. But a short burst may all go to one backend, if the balancer
+// happens to favour that backend or the backend has just returned from a drain. So two of three signs must agree.
 func (r *Report) rejectsAlone(id lb.BackendID) *Window {
-	if s := r.Short.Backends[id]; s.Requests-s.Rejected >= max(fewFailures, s.Rejected) { // it has been repaired
+	if s := r.Short.Backends[id]; s.Requests-s.Rejected >= max(fewFailures, s.Rejected) { // the backend has been repaired
 		return nil
 	}
 	for _, w := range []*Window{&r.Long, &r.Short} {

@@ -11,14 +11,14 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// limitCounters lists the metrics behind Window.Limits. Each entry is a metric name, its object label and its cause
-// label.
+// limitCounters lists the metrics behind Window.Limits. Each entry holds a metric's name, the label that names the
+// object, and the label that names the cause.
 var limitCounters = [][3]string{
 	{"lbd_rejected_connections_total", "listener", "reason"},
 	{"lbd_access_log_dropped_lines_total"},
 }
 
-// maxBackends bounds the backends in a window. Those with failures come first.
+// maxBackends bounds the backends in a window. Backends with failures are kept first.
 const maxBackends = 500
 
 func windowOf(now, then reading, inService map[lb.BackendID]bool) Window {
