@@ -16,7 +16,7 @@ import (
 )
 
 // The BPF programs that run on a backend (bpf/agent.c) are attached as tc filters, like the NAT program. `lbd agent`
-// attaches them, and so does a node that is a backend of its own services.
+// attaches these programs, and so does a node that is a backend of its own services.
 
 // Bytes that GUE, the encapsulation with the larger overhead, adds to a packet.
 const gueOverhead4, gueOverhead6 = 32, 52

@@ -22,7 +22,7 @@ const (
 	agentProbeBatch   = 2000
 	agentSilentAfter  = 2                     // unanswered probes; a false positive only costs flow table entries
 	agentAnswersDelay = 10 * time.Millisecond // time to batch answers before updating the maps
-	agentProbeBuffer  = 8 << 20               // bytes; probes to dead hosts wait in it until their lookup fails
+	agentProbeBuffer  = 8 << 20               // bytes; probes to dead hosts wait in the buffer until their lookup fails
 )
 
 // An agentTarget is a backend, with the VIP of its service.
@@ -31,8 +31,8 @@ type agentTarget struct {
 	vip     netip.AddrPort
 }
 
-// agentProbes finds out which backends answer queries. A probe is a query without a segment, and its answer counts
-// only if it has passed the XDP program.
+// agentProbes finds out which backends answer queries. A probe is a query without a segment. An answer counts only if
+// it has passed through the XDP program.
 type agentProbes struct {
 	conn *net.UDPConn
 	wake chan struct{} // signalled when a target is added or begins to answer
@@ -68,7 +68,7 @@ func newAgentProbes() (*agentProbes, error) {
 
 // follow replaces the set of targets with the keys of silent. Each value says whether the caller regards that target as
 // silent, and a new target starts in that state. follow returns the existing targets whose actual state differs from
-// the value.
+// what the caller believes.
 func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -119,8 +119,8 @@ func (p *agentProbes) run(stop <-chan struct{}, changed func()) {
 	}
 }
 
-// due returns the targets to probe now: every target if all is set, otherwise only the new ones. It also returns the
-// total number of targets and whether any has just become silent.
+// due returns the targets to probe now: every target if all is set, otherwise only the new targets. It also returns the
+// total number of targets, and whether any target has just become silent.
 func (p *agentProbes) due(all bool) (due []agentTarget, total int, failed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -142,7 +142,7 @@ func probeFor(vip netip.AddrPort) []byte {
 	q := bpf.Query{GUE: [4]byte{bpf.QueryWords, bpf.QueryAsk}, Flags: bpf.QueryProbe}
 	q.Segment.Dst = bpf.AddressOf(vip.Addr())
 	binary.BigEndian.PutUint16(q.Segment.TCP[2:], vip.Port())
-	message, _ := binary.Append(nil, binary.LittleEndian, q) // its size is fixed
+	message, _ := binary.Append(nil, binary.LittleEndian, q) // cannot fail, because q has a fixed size
 	return message
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// An attacher attaches programs to interfaces and to the network namespace. It pins each
-// link, so that the program outlives this process and the next process finds it.
+// An attacher attaches programs to interfaces and to the network namespace. It pins each link, so that the program
+// outlives this process and the next process can find the link.
 type attacher struct {
 	pins    pins
 	network *netlink.Handle
@@ -27,8 +27,8 @@ type attacher struct {
 	noTCX bool            // the kernel is older than 6.6
 }
 
-// attempt is the cached result of attachXDP. It is reused until the conditions change, because even a failed attempt
-// may reset the network card.
+// attempt is the cached result of attachXDP. The result is reused until the conditions change, because even a failed
+// attempt may reset the network card.
 type attempt struct {
 	conditions
 	mode lb.FastpathMode
@@ -56,16 +56,16 @@ func newAttacher(p pins, network *netlink.Handle) *attacher {
 	return &attacher{pins: p, network: network, links: map[string]link.Link{}, tried: map[int]attempt{}}
 }
 
-// keepLink stores a link, and closes the earlier one of the same pin.
+// keepLink stores a link, and closes any earlier link with the same pin.
 func (a *attacher) keepLink(path string, l link.Link) {
 	if before := a.links[path]; before != nil {
-		before.Close() // its interface was deleted
+		before.Close() // the earlier link's interface was deleted
 	}
 	a.links[path] = l
 }
 
-// attachXDP attaches the XDP program to an interface. FastpathAuto tries native, then generic
-// XDP. If a program of Cirque runs there, it is replaced in place.
+// attachXDP attaches the XDP program to an interface. FastpathAuto tries native, then generic XDP. If a Cirque program
+// already runs on the interface, that program is replaced in place.
 func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.FastpathMode, k *kernel) attempt {
 	last, now := a.tried[iface.Attrs().Index], conditionsOf(h, iface, mode)
 	if last.mode != lb.FastpathOff {
@@ -99,7 +99,7 @@ func obstaclesAt(h *netdev.Host, iface netlink.Link) (causes []string) {
 	return causes
 }
 
-// attachedAt reports how XDP runs on or below an inlet now, whichever program it is.
+// attachedAt reports how XDP currently runs on or below an inlet, whoever owns the program.
 func attachedAt(h *netdev.Host, in inlet) InterfaceReport {
 	if in.link == nil {
 		return InterfaceReport{in.name, lb.FastpathOff, unfit(h, nil)}
@@ -113,8 +113,8 @@ func attachedAt(h *netdev.Host, in inlet) InterfaceReport {
 	return InterfaceReport{in.name, mode, "attached by the previous lbd until this one has its configuration"}
 }
 
-// adopt reuses the link that an earlier lbd pinned, if it belongs to this interface and has
-// an allowed mode. Otherwise it removes the link.
+// adopt reuses the link that an earlier lbd pinned, if the link belongs to this interface and has an allowed mode.
+// Otherwise adopt removes the link.
 func (a *attacher) adopt(iface netlink.Link, mode lb.FastpathMode, k *kernel) (lb.FastpathMode, string) {
 	attrs := iface.Attrs()
 	path := a.pinOf("xdp", attrs)
@@ -153,7 +153,7 @@ func (a *attacher) refresh(iface netlink.Link) error {
 	return err
 }
 
-// replace atomically switches a link to program, unless the link already runs it.
+// replace atomically switches a link to program, unless the link already runs that program.
 func replace(l link.Link, old ebpf.ProgramID, program *ebpf.Program) error {
 	info, err := program.Info()
 	if err != nil {
@@ -236,8 +236,8 @@ func otherProgram(attrs *netlink.LinkAttrs) string {
 		name, attrs.Xdp.ProgId, attrs.Name)
 }
 
-// attachNeighbourFinder attaches the program of bpf/neighbour.c, by TCX or, before Linux 6.6, as a
-// filter. It reports whether the interface lacked the program.
+// attachNeighbourFinder attaches the program of bpf/neighbour.c. It uses TCX, or a tc filter before Linux 6.6. It
+// reports whether the interface lacked the program.
 func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Program) (lacked bool, err error) {
 	if !a.noTCX {
 		if lacked, err = a.attachTCX(iface, program); !errors.Is(err, ebpf.ErrNotSupported) {
@@ -257,7 +257,8 @@ func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Progr
 	return true, putFilter(a.network, filter)
 }
 
-// neighbourFilter runs before the filter of NAT services, which must not see marked frames.
+// neighbourFilter returns the tc filter for bpf/neighbour.c. This filter runs before the NAT filter, because the NAT
+// program must not see marked frames.
 func neighbourFilter(l netlink.Link, pins string) *netlink.BpfFilter {
 	return ingressFilter(l, pins, natPriority-1, "lbd-neighbour")
 }
@@ -273,7 +274,8 @@ func (a *attacher) attachTCX(iface netlink.Link, program *ebpf.Program) (lacked 
 		}
 		_ = detach(l, path) // if this fails, closing the unpinned link still detaches the program
 	}
-	// This process may still hold a link whose pin was removed. Close it, so that it does not run beside the new link.
+	// This process may still hold a link whose pin was removed. Close that old link, so that it does not run beside the
+	// new link.
 	a.forget(path)
 	l, err := link.AttachTCX(link.TCXOptions{
 		Program: program, Interface: iface.Attrs().Index, Attach: ebpf.AttachTCXIngress,
@@ -348,7 +350,7 @@ func (a *attacher) pinned(kind string) map[string]int {
 	for _, path := range a.pins.links(kind) {
 		l, err := link.LoadPinnedLink(path, nil)
 		if err != nil {
-			continue // it was removed in the meantime
+			continue // the pin was removed in the meantime
 		}
 		switch info, err := l.Info(); {
 		case err == nil && info.XDP() != nil:
@@ -361,7 +363,8 @@ func (a *attacher) pinned(kind string) map[string]int {
 	return found
 }
 
-// pinOf returns the path for the link of an interface. If the interface was renamed, its pin moves there.
+// pinOf returns the pin path for an interface's link. If the interface was renamed, pinOf moves the existing pin to
+// that path.
 func (a *attacher) pinOf(kind string, attrs *netlink.LinkAttrs) string {
 	path := a.pins.linkPath(kind, attrs.Name)
 	for old, index := range a.pinned(kind) {

@@ -18,8 +18,8 @@ import (
 
 // Heartbeats cannot tell whether a peer has crashed or is only cut off from this node. The difference matters when the
 // router still reaches both nodes, because segments of the peer's connections may then arrive here. So a node that has
-// lost contact with a peer sends beacons to the VIPs, through the router. The XDP program of whichever node receives
-// them records that the sender is alive (bpf/beacon.h).
+// lost contact with a peer sends beacons to the VIPs, through the router. On whichever node receives a beacon, the XDP
+// program records that the sender is alive (bpf/beacon.h).
 
 // The number of beacons sent per heartbeat on each interface. Each beacon uses a different port, so that ECMP spreads
 // them over the nodes.
@@ -29,7 +29,7 @@ const (
 )
 
 // A beaconToken is the payload that identifies a node's beacons. Beacons do not carry the tunnel's secret tag, because
-// a router without a route to the VIP forwards them to the Internet. A leaked token cannot be used to forge tunnel
+// a router without a route to the VIP forwards beacons to the Internet. A leaked token cannot be used to forge tunnel
 // packets.
 type beaconToken [8]byte
 
@@ -89,8 +89,9 @@ func (d *Datapath) sendBeacons() {
 	}
 }
 
-// closedPort returns a random UDP port of vip that no service uses, so that a beacon is not forwarded to a backend. It
-// first tries a port above 1023. If that is taken, it tries a low port, because a service may cover all the high ones.
+// closedPort returns a random UDP port of vip that no service uses, so that a beacon is not forwarded to a backend.
+// closedPort first tries a port above 1023. If that port is taken, it tries a low port, because a service may cover all
+// the high ports.
 func (d *Datapath) closedPort(vip netip.Addr) (netip.AddrPort, bool) {
 	const systemPorts = 1024
 	for _, port := range []uint16{systemPorts + rand.N[uint16](1<<16-systemPorts), 1 + rand.N[uint16](systemPorts-1)} {

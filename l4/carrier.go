@@ -16,8 +16,8 @@ const (
 	carrierEvery = 50 * time.Millisecond
 )
 
-// keepingCarriers calls attach and then waits for any links that attaching took down. Otherwise the node would try to
-// join its cluster and check its backends while it has no network.
+// keepingCarriers calls attach, and then waits until any links that attaching took down are up again. Without the wait,
+// the node would try to join its cluster and check its backends while it has no network.
 func (d *Datapath) keepingCarriers(attach func()) {
 	var linked []netlink.Link
 	for _, l := range d.host.Links {

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// driverDrops counts the frames that drivers drop after XDP (bpf/driver_drops.c). Its programs are not pinned, so the
-// counting ends with the process.
+// driverDrops counts the frames that drivers drop after XDP (bpf/driver_drops.c). The counting programs are not pinned,
+// so the counting ends with the process.
 type driverDrops struct {
 	objects *ebpf.Collection
 	links   []link.Link

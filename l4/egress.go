@@ -31,8 +31,9 @@ func (p *placement) egress(l netlink.Link) uint16 {
 	return 0
 }
 
-// redirectable reports whether a device can transmit frames that the XDP program redirects to it. Many drivers allocate
-// the necessary queues only while they run a native XDP program themselves, and otherwise drop the frames.
+// redirectable reports whether a device can transmit frames that the XDP program redirects to the device. Many drivers
+// allocate the necessary queues only while a native XDP program runs on their own device, and otherwise drop the
+// frames.
 func (p *placement) redirectable(l netlink.Link) bool {
 	native := p.modes[l.Attrs().Index] == lb.FastpathNative
 	switch l.Type() {
@@ -73,8 +74,8 @@ func (p *placement) describeLinks(h *netdev.Host) {
 	}
 }
 
-// carriesTags reports whether frames with VLAN tags arrive at a device: it or its master has a VLAN, or
-// it is the port of a bridge that filters VLANs.
+// carriesTags reports whether frames with VLAN tags arrive at a device. They do if the device or its master has a VLAN,
+// or if the device is a port of a bridge that filters VLANs.
 func carriesTags(h *netdev.Host, l netlink.Link) bool {
 	if slices.ContainsFunc(h.Children(l), func(child netlink.Link) bool { return child.Type() == "vlan" }) {
 		return true
@@ -86,7 +87,8 @@ func carriesTags(h *netdev.Host, l netlink.Link) bool {
 	return master != nil && carriesTags(h, master)
 }
 
-// writeMap makes want the contents of a hash map. It writes only differences, and new entries first.
+// writeMap changes a hash map so that its contents equal want. It writes only the differences, starting with new
+// entries.
 func writeMap[K, V comparable](m *ebpf.Map, want map[K]V) error {
 	have := map[K]V{}
 	if err := readMap(m, have); err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // Explain runs the programs on the first packet of a flow, and describes their decisions. It sends nothing, and changes
-// no map of the node. The first call in a minute loads the programs again, which takes about 0.5 s.
+// none of the node's maps. The first call in a minute loads the programs again, which takes about 0.5 s.
 func (d *Datapath) Explain(t steering.Tuple) (e Explanation, err error) {
 	e = Explanation{Tuple: t, Row: -1, Slot: -1}
 	if t.Src.Addr().Is4() != t.Dst.Addr().Is4() {
@@ -40,7 +40,7 @@ func (e *Explanation) because(format string, a ...any) {
 }
 
 // explainPacket runs the XDP program. For a NAT service, XDP only steers the packet to a node, and nat.c selects the
-// backend later from the same ring. To learn that backend, the first run treats NAT services as direct ones. The
+// backend later from the same ring. To learn that backend, the first run treats NAT services as direct services. The
 // sandbox has no rings yet at that point, so the first run only identifies the service.
 func (e *Explanation) explainPacket(d *Datapath, s *sandbox) error {
 	number, vip := d.applied.vipAt(e.Tuple.Dst.Addr())

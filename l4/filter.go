@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// ingressFilter describes an ingress tc filter. Its handle is derived from the pin directory, so that several nodes on
-// one host do not replace each other's filters.
+// ingressFilter describes an ingress tc filter. The filter's handle is derived from the pin directory, so that several
+// nodes on one host do not replace each other's filters.
 func ingressFilter(l netlink.Link, pins string, priority uint16, name string) *netlink.BpfFilter {
 	return &netlink.BpfFilter{
 		FilterAttrs: netlink.FilterAttrs{

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// PinnedFlows lists this node's connections and NAT flows whose rows it does not own, as of the last Apply. It asks the
-// kernel for the sockets and computes their rows with rowHash.
+// PinnedFlows lists this node's connections and NAT flows whose rows belong to another node, as of the last Apply. It
+// asks the kernel for the sockets and computes their rows with rowHash.
 func (d *Datapath) PinnedFlows() (pinnedFlows []steering.PinnedFlow, err error) {
 	if d.diag == nil {
 		return nil, errors.New("the kernel cannot list its sockets")
@@ -78,7 +78,7 @@ func newClaims(s steering.Steering, owners func(steering.Epoch) []int16) *claims
 	return c
 }
 
-// appendSocket appends the connection of a socket if it is a pinned flow at a VIP.
+// appendSocket appends a socket's connection if that connection is a pinned flow at a VIP.
 func (c *claims) appendSocket(to []steering.PinnedFlow, t steering.Tuple) []steering.PinnedFlow {
 	byRows, served := c.vips[t.Dst]
 	if !served {
@@ -93,7 +93,7 @@ func (c *claims) appendSocket(to []steering.PinnedFlow, t steering.Tuple) []stee
 	return c.appendFlow(to, t, netip.AddrPort{})
 }
 
-// appendFlow appends a flow unless the current epoch gives its row to this node.
+// appendFlow appends a flow unless the current epoch gives the flow's row to this node.
 func (c *claims) appendFlow(to []steering.PinnedFlow, t steering.Tuple, client netip.AddrPort) []steering.PinnedFlow {
 	s := steering.PinnedFlow{Key: flowKey(c.steering, t)}
 	row := rowOf(s.Key)
@@ -110,8 +110,7 @@ func (c *claims) appendFlow(to []steering.PinnedFlow, t steering.Tuple, client n
 	return append(to, s)
 }
 
-// diag lists the TCP sockets (sock_diag(7)) of the network namespace that it was
-// opened in.
+// diag lists TCP sockets (sock_diag(7)) in the network namespace in which the diag was opened.
 type diag struct {
 	mu sync.Mutex // one request at a time
 	fd int
@@ -187,7 +186,7 @@ func (s *diag) each(f func(steering.Tuple)) error {
 	return nil
 }
 
-// replies calls f with each message of a reply, up to its end.
+// replies calls f with each message of a reply, until the reply ends.
 func (s *diag) replies(f func(*diagMessage)) error {
 	b := make([]byte, 64<<10)
 	for {

@@ -9,8 +9,8 @@ import (
 )
 
 // TakeHandshakes returns the handshake counts since the last call, keyed by listener address. All NAT services of a VIP
-// are counted together under port 0, and steering.Handshakes.Completed is set only for them. Packets that arrive during
-// the call may be missed.
+// are counted together under port 0, and steering.Handshakes.Completed is set only for NAT services. Packets that
+// arrive during the call may be missed.
 func (d *Datapath) TakeHandshakes() (map[netip.AddrPort]steering.Handshakes, error) {
 	if d.kernel == nil {
 		return nil, nil

@@ -21,21 +21,22 @@ const (
 	// narrowAfter is how many padded heartbeats in a row must be lost, while small ones are answered, before the MTU is
 	// lowered.
 	narrowAfter = 6
-	// searchAfter is how many padded heartbeats must be lost before smaller sizes are tried too. It is above 1 because
-	// a congested link also loses a few, and trying all six plateaus after every loss would make the congestion worse.
+	// searchAfter is how many padded heartbeats must be lost before smaller sizes are tried too. The value is above 1
+	// because a congested link also loses a few heartbeats, and trying all six plateaus after every loss would make the
+	// congestion worse.
 	searchAfter = 4
 )
 
-// plateaus are the sizes to try after the full one: the MTUs that the guides ask for, the MTUs of Ethernet and common
-// overlays, and the minimum of IPv6.
+// plateaus are the sizes to try after the full size: the MTUs that the guides ask for, the MTUs of Ethernet and common
+// overlays, and the minimum MTU of IPv6.
 var plateaus = [...]int{1592, 1560, 1500, 1450, 1400, 1280}
 
 // pathSize tracks which sizes of padded heartbeats reach a peer. All sizes are IP packet lengths.
 type pathSize struct {
 	full   int // size of the largest tunnel packet, or 0 if unknown
 	missed int // consecutive full-size heartbeats without a reply
-	// passes holds a countdown for each plateau: the number of further attempts during which its last reply still
-	// counts.
+	// passes holds a countdown for each plateau: the number of further attempts during which the last reply of that
+	// size still counts.
 	passes [len(plateaus)]int
 }
 
@@ -51,7 +52,7 @@ func (s *pathSize) next(due bool) (sizes []int) {
 			sizes, s.passes[i] = append(sizes, size), max(0, s.passes[i]-1)
 		}
 	}
-	s.missed++ // the reply resets it
+	s.missed++ // the reply resets the count
 	return sizes
 }
 
@@ -96,7 +97,7 @@ func (p *prober) padTo(peer netip.Addr, full int) {
 	}
 }
 
-// limits returns pathSize.limit for the peers that have one.
+// limits returns pathSize.limit for the peers whose limit is not 0.
 func (p *prober) limits() map[netip.Addr]int {
 	if p == nil {
 		return nil
@@ -112,8 +113,8 @@ func (p *prober) limits() map[netip.Addr]int {
 	return limits
 }
 
-// narrowByHeartbeats asks the prober to verify a peer's MTU with padded heartbeats, and lowers p.MTU if they are lost.
-// It returns a line for the report, or "" if there is no problem.
+// narrowByHeartbeats asks the prober to verify a peer's MTU with padded heartbeats, and lowers p.MTU if these
+// heartbeats are lost. It returns a line for the report, or "" if there is no problem.
 func (d *Datapath) narrowByHeartbeats(p *bpf.Peer) (problem string) {
 	peer, clients := p.Address.Addr(), d.clientMTU()
 	if p.MTU == maxMTU || clients == 0 { // there is no route, or no tunnel

@@ -13,9 +13,9 @@ const tableHolders = "holders"
 
 const _ = uint(bpf.PublishedFlows - steering.MaxPublished) // the map has room for the flows of all members
 
-// planHolders lists the holders of each pinned flow, and marks the flow's row (bpf/holder.h). It must run after
-// planRows, which numbers the peers. If a holder's gossip record has not arrived yet, its existing entries are kept, so
-// that a restarted supervisor goes on forwarding as before.
+// planHolders lists the holders of each pinned flow, and marks the flow's row (bpf/holder.h). planHolders must run
+// after planRows, which numbers the peers. If a holder's gossip record has not arrived yet, the holder's existing
+// entries are kept, so that a restarted supervisor goes on forwarding as before.
 func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	unknown := map[uint32]bool{}
 	for i, m := range p.last.members {
@@ -39,7 +39,7 @@ func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	if len(want.holders) == 0 {
 		return
 	}
-	want.rows = slices.Clone(want.rows) // the planner caches them
+	want.rows = slices.Clone(want.rows) // the planner caches the rows
 	for key := range want.holders {
 		want.rows[rowOf(key)] |= bpf.PublishedBit(key)
 	}
@@ -56,7 +56,7 @@ func (t *tables) addHolder(key uint64, peer uint32) {
 	}
 }
 
-// holderChanges returns the entries that differ, so that diff sorts only those.
+// holderChanges returns the entries that differ, so that diff need not sort the unchanged entries.
 func holderChanges(have, want map[uint64]uint32) (old, changed map[uint64]uint32) {
 	old, changed = maps.Clone(have), maps.Clone(want)
 	maps.DeleteFunc(old, func(key uint64, holders uint32) bool { return want[key] == holders })
@@ -64,15 +64,15 @@ func holderChanges(have, want map[uint64]uint32) (old, changed map[uint64]uint32
 	return old, changed
 }
 
-// flowKey returns the key of a flow in the map holders. Its upper half selects the row, and its
-// lower half depends on the ports even if the row does not.
+// flowKey returns a flow's key in the map holders. The key's upper half selects the row. The lower half depends on the
+// ports, even if the row does not.
 func flowKey(s steering.Steering, t steering.Tuple) uint64 {
 	return rowHash(s, t)>>32<<32 | flowHash(s.Seed, t)&0xffffffff
 }
 
 // viewOf returns the view that this node puts into its tunnel packets and heartbeats. While the node is still waiting
 // for its peers' pinned flows, it deliberately uses a view that no other node has. All nodes then treat their rows as
-// converging, so none resets a connection merely because this node does not know its holder yet.
+// converging, so no connection is reset merely because this node does not know the connection's holder yet.
 func viewOf(s steering.Steering) uint16 {
 	view := steering.View(s.Epochs)
 	if s.AwaitsFlows {

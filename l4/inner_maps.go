@@ -33,7 +33,7 @@ func (p pins) openInner(outer *ebpf.Map, index uint32) (*ebpf.Map, error) {
 	return inner, nil
 }
 
-// putInner replaces the map at an index of outer, or removes it if inner is nil. If p has no directory, as in a
+// putInner replaces the map at an index of outer, or removes that map if inner is nil. If p has no directory, as in a
 // sandbox, nothing is pinned.
 func (p pins) putInner(outer *ebpf.Map, index uint32, inner *ebpf.Map) (err error) {
 	var old, id ebpf.MapID
@@ -83,7 +83,7 @@ func (k *kernel) removeUnusedInner() {
 	paths, _ := filepath.Glob(k.pins.mapPath("inner_*"))
 	for _, path := range paths {
 		if !used[path] {
-			_ = os.Remove(path) // it only occupies memory
+			_ = os.Remove(path) // a leftover pin only occupies memory
 		}
 	}
 }

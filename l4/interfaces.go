@@ -10,8 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// An inlet is an interface at which packets of clients or peers arrive. The Report has an entry
-// for each.
+// An inlet is an interface at which packets from clients or peers arrive. The Report has an entry for each inlet.
 type inlet struct {
 	name       string       // as configured, so it may be an alternative name
 	link       netlink.Link // nil if the interface does not exist
@@ -35,9 +34,9 @@ func (d *Datapath) inlets() (all []inlet) {
 	return all
 }
 
-// tunnelInterfaces returns the names of the interfaces on which tunnel packets arrive. That is the interface with the
-// node's address or, if the address is on lo, the interfaces that lead to the peers. An interface stays in the list for
-// as long as it exists, because its addresses and routes disappear while its link is down.
+// tunnelInterfaces returns the names of the interfaces on which tunnel packets arrive. Normally this is the interface
+// with the node's address. If the address is on lo, the packets arrive on the interfaces that lead to the peers. An
+// interface stays in the list until it is deleted, because its addresses and routes disappear while its link is down.
 func (d *Datapath) tunnelInterfaces() []string {
 	if !d.options.Clustered {
 		return nil

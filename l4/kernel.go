@@ -31,8 +31,9 @@ type kernel struct {
 // steerPacket returns the XDP program for a mode. The variant for generic mode does not declare support for
 // multi-buffer frames, so the kernel linearises them instead.
 //
-// This avoids a problem in Linux 6.12. When that kernel copies a frame for a multi-buffer program, it loses the length
-// of the Ethernet header. The tc programs then misread the frame, and NAT services reject all connections.
+// The generic variant avoids a problem in Linux 6.12. When that kernel copies a frame for a multi-buffer program, the
+// length of the Ethernet header is lost. The tc programs then misread the frame, and NAT services reject all
+// connections.
 func (k *kernel) steerPacket(mode lb.FastpathMode) (*ebpf.Program, error) {
 	if mode != lb.FastpathGeneric || k.SteerPacket == nil {
 		return k.SteerPacket, nil
@@ -308,8 +309,8 @@ func (k *kernel) putSlot(w write, sockets map[uint64]int) error {
 
 const entryWords = int(unsafe.Sizeof(bpf.VIPEntry{}) / 8)
 
-// putVIPEntry writes the VIP number last, because it makes the entry valid. If the address
-// changes, it clears the number first.
+// putVIPEntry writes the VIP number last, because the number makes the entry valid. If the address changes, the number
+// is cleared first.
 func (k *kernel) putVIPEntry(w write) {
 	e, _ := w.value.(bpf.VIPEntry)
 	at := int(w.key.(uint32)) * entryWords
@@ -323,8 +324,8 @@ func (k *kernel) putVIPEntry(w write) {
 	}
 }
 
-// putPeer writes a peer without a next hop. Until the next refresh fills that in, packets to the peer are sent by the
-// kernel instead of XDP.
+// putPeer writes a peer without a next hop. Until the next refresh fills in the next hop, packets to the peer are sent
+// by the kernel instead of XDP.
 func (k *kernel) putPeer(w write) {
 	p := bpf.Peer{MTU: maxMTU}
 	if w.value != nil {
@@ -334,9 +335,9 @@ func (k *kernel) putPeer(w write) {
 	k.storePeer(w.key.(uint32), p)
 }
 
-// restorePeers writes the entries that are listed in the map peer_index but missing from the map peers. That happens
-// after a migration from a layout with a different entry size. refreshNextHops is not enough, because it skips this
-// node's own entry, whose address the programs copy into tunnel headers.
+// restorePeers writes the entries that are listed in the map peer_index but missing from the map peers. Entries are
+// missing after a migration from a layout with a different entry size. refreshNextHops is not enough, because it skips
+// this node's own entry, and the programs copy that entry's address into tunnel headers.
 func (k *kernel) restorePeers(peers map[uint32]bpf.Address) {
 	for index, address := range peers {
 		at := int(index) * k.peers.entry
@@ -346,8 +347,7 @@ func (k *kernel) restorePeers(peers map[uint32]bpf.Address) {
 	}
 }
 
-// storePeer writes an entry so that no packet uses half of it: it expires the entry first,
-// and writes the new expiry time last.
+// storePeer first expires the entry, and writes the new expiry time last, so that no packet uses a half-written entry.
 func (k *kernel) storePeer(index uint32, p bpf.Peer) {
 	const validUntil = int(unsafe.Offsetof(p.ValidUntil) / 8)
 	at := int(index) * k.peers.entry

@@ -157,8 +157,9 @@ func (k *kernel) dropRing(n uint32) error {
 	return errors.Join(r.unmap(), r.Close())
 }
 
-// putBackend writes a backend without a next hop. If the number belonged to a different backend, its Life counter is
-// incremented, which ends the old backend's NAT flows. A new backend counts as silent until it answers a probe.
+// putBackend writes a backend without a next hop. If the number belonged to a different backend, the entry's Life
+// counter is incremented, which ends the old backend's NAT flows. A new backend counts as silent until it answers a
+// probe.
 func (k *kernel) putBackend(w write) error {
 	n := w.key.(uint32)
 	before := k.loadBackend(n)
@@ -187,8 +188,8 @@ func (k *kernel) loadBackend(n uint32) (b bpf.Backend) {
 	return b
 }
 
-// storeBackend writes an entry so that no packet uses half of it: it expires the entry
-// first, and writes the new expiry time last.
+// storeBackend first expires the entry, and writes the new expiry time last, so that no packet uses a half-written
+// entry.
 func (k *kernel) storeBackend(n uint32, b bpf.Backend) {
 	const validUntil = int(unsafe.Offsetof(b.ValidUntil) / 8)
 	at := int(n) * backendWords

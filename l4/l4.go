@@ -1,7 +1,7 @@
-// Package l4 keeps each connection on one node, even though a router may send its packets to any node. BPF programs in
-// the kernel (package bpf) forward each packet to the node or backend that owns its flow. This package loads and
-// attaches those programs, and writes the tables that they consult. Programs and tables together are called the fast
-// path.
+// Package l4 keeps each connection on one node, even though a router may send the connection's packets to any node. BPF
+// programs in the kernel (package bpf) forward each packet to the node or backend that owns the packet's flow. This
+// package loads and attaches those programs, and writes the tables that they consult. Programs and tables together are
+// called the fast path.
 //
 //	d, err := l4.Open(options) // adopts the programs of the previous process
 //	err = d.Apply(wanted)      // the whole desired state, after each change of members, listeners or health
@@ -55,7 +55,7 @@ type Options struct {
 	Required bool
 	// Replaces makes Open fail if it cannot take over the programs that an earlier process attached.
 	Replaces bool
-	// Interfaces lists where to attach XDP. If it is empty, only sk_lookup is used.
+	// Interfaces lists where to attach XDP. If the list is empty, only sk_lookup is used.
 	Interfaces []string
 	// Announce lists the interfaces on which the node may answer ARP requests and neighbour solicitations. See
 	// ReplyFor.
@@ -64,13 +64,14 @@ type Options struct {
 	Pins string
 	// Address is the node's address, to which peers send tunnel packets.
 	Address netip.Addr
-	// Clustered means that peers send tunnel packets, so XDP is also attached to the interfaces where those arrive.
+	// Clustered means that peers send tunnel packets, so XDP is also attached to the interfaces where these packets
+	// arrive.
 	Clustered bool
 	// RunDir is a directory on tmpfs that stores the boot ID.
 	RunDir string
 	Log    *slog.Logger // defaults to slog.Default()
-	// Note receives events about repairs and about dropped packets (at most one per minute for each drop reason). It
-	// may be nil.
+	// Note receives events about repairs and about dropped packets (at most one event per minute for each drop reason).
+	// Note may be nil.
 	Note func(lb.Event)
 	// Backend runs the host only as a backend of L4 services, without XDP, as `lbd agent` does.
 	Backend bool
@@ -122,12 +123,12 @@ type Datapath struct {
 	notes     map[string]bool // notes about peers that XDP cannot send to, or whose path MTU is small
 	mss       int             // MSS limit on the VIPs' listening sockets, or 0 for no limit
 	peerMTU   int             // the smallest MTU of the paths to peers, or 0 without peers
-	problems  []string        // errors of the last Apply that did not stop it
+	problems  []string        // non-fatal errors of the last Apply
 	down      []netip.Addr    // peers that missed downAfter heartbeats
 	silent    []netip.Addr    // peers that missed silentAfter heartbeats
 
 	limits   map[netip.Addr]int // path MTU of each peer whose path drops padded heartbeats
-	narrowed []string           // a problem message for each of those peers
+	narrowed []string           // a problem message for each peer in limits
 
 	nat         *translator // nil if there is no NAT service
 	natProblems []string    // found by the last refresh
@@ -137,7 +138,7 @@ type Datapath struct {
 }
 
 // Open loads the programs, maps and links, or adopts the pinned ones. If an interface does not support the requested
-// mode, the Report says why. With Options.Required, Open fails instead.
+// mode, Open still succeeds, and the Report gives the reason. With Options.Required, Open fails instead.
 func Open(o Options) (*Datapath, error) {
 	if o.Log == nil {
 		o.Log = slog.Default()
@@ -209,8 +210,7 @@ func (d *Datapath) open() (err error) {
 	return nil
 }
 
-// startHeartbeats starts to send heartbeats to peers. Without them no peer counts as
-// failed.
+// startHeartbeats starts to send heartbeats to peers. Without heartbeats, no peer ever counts as failed.
 func (d *Datapath) startHeartbeats() {
 	var err error
 	d.prober, err = newProber(d.planner.address, d.options.Clustered)
@@ -272,12 +272,12 @@ func (d *Datapath) load() (why string) {
 	return ""
 }
 
-// missingPrivilege returns what this process needs in order to load the fast path, or "" if it lacks nothing. It tries to
-// create a map of a type that requires CAP_BPF.
+// missingPrivilege returns the privilege that this process lacks to load the fast path, or "" if nothing is missing. As
+// a test, it tries to create a map of a type that requires CAP_BPF.
 //
-// It bypasses the BPF library for two reasons. First, the library blames a permission error on the limit of locked
-// memory. Second, if a feature probe is denied, the library concludes that the kernel lacks the feature, and never uses
-// that feature again in this process (findings/ebpf-remembers-a-denied-probe.sh).
+// The test bypasses the BPF library for two reasons. First, the library blames a permission error on the limit of
+// locked memory. Second, if a feature probe is denied, the library concludes that the kernel lacks the feature, and
+// never uses that feature again in this process (findings/ebpf-remembers-a-denied-probe.sh).
 func missingPrivilege() string {
 	attr := struct{ mapType, keySize, valueSize, maxEntries uint32 }{unix.BPF_MAP_TYPE_LRU_HASH, 4, 4, 1}
 	fd, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_MAP_CREATE, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr))
@@ -293,7 +293,8 @@ func missingPrivilege() string {
 	return "it needs root"
 }
 
-// migrate replaces the programs of an older map layout. It runs once the new maps hold everything that the old ones do.
+// migrate replaces the programs of an older map layout. It runs once the new maps hold everything that the old maps
+// hold.
 func (d *Datapath) migrate() {
 	if d.migration == nil {
 		return
@@ -323,7 +324,7 @@ func (d *Datapath) disable(why string) {
 
 func (d *Datapath) attachAll() {
 	d.report.Interfaces = nil
-	if d.options.Backend { // Apply attaches its programs, once their maps are complete
+	if d.options.Backend { // Apply attaches a backend's programs once their maps are complete
 		d.report.Interfaces = d.unfitForAgent()
 		return
 	}
@@ -359,7 +360,7 @@ func (d *Datapath) required() error {
 	return errors.Join(errs...)
 }
 
-// bootID reads the boot id in runDir, or creates it.
+// bootID reads the boot ID in runDir, or creates the ID if it is missing.
 func bootID(runDir string) (id steering.BootID, err error) {
 	rand.Read(id[:])
 	if runDir == "" {
@@ -387,8 +388,8 @@ func bootID(runDir string) (id steering.BootID, err error) {
 // Boot returns the boot id of this datapath.
 func (d *Datapath) Boot() steering.BootID { return d.boot }
 
-// Apply writes s into the maps. It stops at the first error. The next call continues,
-// because completed writes are recorded.
+// Apply writes s into the maps, and stops at the first error. Completed writes are recorded, so the next call continues
+// from there.
 func (d *Datapath) Apply(s steering.Steering) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -452,8 +453,8 @@ func (d *Datapath) put(w write, sockets map[uint64]int) error {
 	return d.kernel.put(w, sockets)
 }
 
-// putRoute adds or removes the local route of a VIP. Without a fast path an error is only
-// reported: lbd may lack the privilege, and the operator may have added the VIP to lo.
+// putRoute adds or removes the local route of a VIP. Without a fast path, an error is reported but is not fatal,
+// because lbd may lack the privilege, and the operator may have added the VIP to lo.
 func (d *Datapath) putRoute(w write) error {
 	route := d.routes.local(w.key.(netip.Addr))
 	var err error
@@ -492,8 +493,8 @@ func socketsByCookie(binds []steering.SteeredBind) (map[uint64]int, error) {
 	return sockets, nil
 }
 
-// Close releases the resources of this process and may be called again. Pins, links, maps,
-// VIP routes and sysctls stay, so packets flow.
+// Close releases the resources of this process, and may be called more than once. Pins, links, maps, VIP routes and
+// sysctls stay, so packets keep flowing.
 func (d *Datapath) Close() error {
 	d.closed.Do(func() { d.closeErr = d.close() })
 	return d.closeErr
@@ -557,7 +558,7 @@ func Detach(o Options) error {
 	}
 	for dir := o.Pins; onBPFFS(dir) && dir != bpffsRoot; dir = filepath.Dir(dir) {
 		if os.Remove(dir) != nil {
-			break // it holds pins of another node, or is the mount point
+			break // the directory holds another node's pins, or is the mount point
 		}
 	}
 	for r := range own {

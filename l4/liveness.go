@@ -29,8 +29,8 @@ const (
 	overdueAfter = 3
 	// After suspectAfter missed heartbeats, a change of membership may be imminent.
 	suspectAfter = 2
-	// After downAfter missed heartbeats, SYNs in the peer's former rows no longer go to it first during a row
-	// transition.
+	// After a peer has missed downAfter heartbeats, SYNs in the peer's former rows are no longer sent to that peer
+	// first during a row transition.
 	downAfter = 3
 	// After silentAfter missed heartbeats, the peer counts as dead if gossip also reports it as failed.
 	silentAfter = 6
@@ -38,18 +38,18 @@ const (
 	deadAfter = 28
 
 	// maxHeld limits for how many consecutive heartbeats this node suppresses TCP resets because a peer may be alive.
-	// At two heartbeats per second that is 15 minutes, after which Linux gives up on a connection anyway
+	// At two heartbeats per second, the limit is 15 minutes, after which Linux gives up on a connection anyway
 	// (tcp_retries2).
 	maxHeld = 1800
 )
 
 // A congested link delays and drops heartbeats, and repeating them would make the congestion worse. So each path has a
-// congestion score, called strain. Late replies raise it, and prompt replies lower it.
+// congestion score, called strain. Late replies raise the strain, and prompt replies lower it.
 //
-// The strain determines the peer's slack, a number of heartbeats. The node waits that long before it repeats a request.
-// It also tolerates missesPerSlack more losses for each unit of slack. For example, with a slack of 2 a peer is down
-// after 3 + 2 * 3 = 9 missed heartbeats. A power failure causes no late replies and therefore no slack, so it is still
-// detected quickly.
+// The strain determines the peer's slack, which is a number of heartbeats. The node waits for that many heartbeats
+// before it repeats a request. The node also tolerates missesPerSlack more losses for each unit of slack. For example,
+// with a slack of 2 a peer is down after 3 + 2 * 3 = 9 missed heartbeats. A power failure causes no late replies and
+// therefore no slack, so such a failure is still detected quickly.
 const (
 	maxSlack        = 6
 	repeatsPerSlack = 5 // added to overdueAfter
@@ -58,10 +58,10 @@ const (
 
 // Periods after a change of the members, see docs/internals/steering.md.
 const (
-	// For transitionFor, a SYN goes to the previous owner of its row first. This covers TCP's retransmissions after 1,
-	// 3 and 7 s.
+	// transitionFor is how long a SYN goes to the previous owner of its row first. The period covers TCP's
+	// retransmissions after 1, 3 and 7 s.
 	transitionFor = 8 * time.Second
-	// For convergingFor, a segment without a socket is dropped instead of being answered with a reset.
+	// convergingFor is how long a segment without a socket is dropped instead of being answered with a reset.
 	convergingFor = 2 * time.Second
 )
 
@@ -72,14 +72,14 @@ type prober struct {
 
 	mu    sync.Mutex // guards the fields below
 	peers map[netip.Addr]*liveness
-	tags  []uint32 // requests carry the first one, replies may carry any
+	tags  []uint32 // requests carry the first tag; replies may carry any of the tags
 	view  uint16
 
-	// strain is the combined strain of all paths. If this node's own link is congested, it rises sooner than the strain
-	// of any single path.
+	// strain is the combined strain of all paths. If this node's own link is congested, the combined strain rises
+	// sooner than the strain of any single path.
 	strain  int
 	members []steering.Member // members of the current epoch
-	// earlier maps this node's earlier views to their members. It goes back to the last change that did more than
+	// earlier maps this node's earlier views to their members. The map goes back to the last change that did more than
 	// remove members.
 	earlier map[uint16][]steering.Member
 	awaits  bool // see steering.Steering.AwaitsFlows
@@ -100,7 +100,7 @@ type liveness struct {
 	waited        int    // repeatEvery intervals since the first unanswered request
 	strain, slack int    // see maxSlack
 	prompt        bool   // the last reply arrived within repeatEvery
-	vouched       int    // heartbeats for which it still counts as possibly alive; see vouchFor
+	vouched       int    // heartbeats for which the peer still counts as possibly alive; see vouchFor
 	differed      int    // consecutive replies with a view that differs from ours
 	joining       bool   // this node has joined, and the peer has not replied since
 	replied       bool   // at least one reply has arrived
@@ -120,8 +120,8 @@ func (l *liveness) dead() bool   { return l.missed >= deadAfter }
 // cutOff reports whether the peer does not reply, but may be alive.
 func (l *liveness) cutOff() bool { return l.down() && l.vouched > 0 && l.missed < maxHeld }
 
-// newProber opens its socket in the caller's network namespace. If early is set, it can bind to the address before the
-// host has it.
+// newProber opens its socket in the caller's network namespace. If early is set, the socket can bind to the address
+// before the host has that address.
 func newProber(from netip.Addr, early bool) (*prober, error) {
 	if !from.IsValid() {
 		return nil, errors.New("node.address is not set")
@@ -200,8 +200,9 @@ func without(members, others []steering.Member) []steering.Member {
 }
 
 // lacksOnlyDeaths reports whether a peer's supervisor has stopped, and has since missed no change except removals of
-// dead members. A removal moves only the dead member's rows, so the two nodes still agree about every other row.
-// Neither node then needs to suppress TCP resets. That helps the dead members' clients, which are waiting for a reset.
+// dead members. A removal moves only the dead member's rows, so the peer and this node still agree about every other
+// row. Neither node then needs to suppress TCP resets. The resets help the dead members' clients, which would otherwise
+// keep waiting.
 func (p *prober) lacksOnlyDeaths(l *liveness) bool {
 	theirs, known := p.earlier[l.view]
 	if !known || l.view == p.view || l.heartbeat.Supervised || p.awaits {
@@ -213,7 +214,7 @@ func (p *prober) lacksOnlyDeaths(l *liveness) bool {
 	})
 }
 
-// setPeers replaces the peers that get heartbeats, and the tags and the view in them.
+// setPeers replaces the peers that get heartbeats, and the tags and the view that the heartbeats carry.
 func (p *prober) setPeers(peers []netip.Addr, tags []uint32, view uint16) {
 	if p == nil {
 		return
@@ -233,9 +234,9 @@ func isMember(s steering.Steering) bool {
 	return len(s.Epochs) > 0 && slices.ContainsFunc(s.Epochs[0].Members, func(m steering.Member) bool { return m.Name == s.Self })
 }
 
-// restartIfJoined clears the members' counts of missed heartbeats if this node has just joined the cluster, and reports
-// whether it has. Members drop heartbeats from a node that they do not list, so those misses meant nothing. If the
-// members still counted as down, datagrams would bypass them and open their NAT flows a second time.
+// restartIfJoined reports whether this node has just joined the cluster, and if so clears the members' counts of missed
+// heartbeats. Members drop heartbeats from a node that they do not list, so the earlier misses meant nothing. If the
+// members still counted as down, datagrams would bypass them, and the members' NAT flows would be opened a second time.
 func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	if p == nil || isMember(before) || !isMember(now) {
 		return false
@@ -250,8 +251,8 @@ func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	return true
 }
 
-// sendRequests sends the next heartbeat to each peer. Without a cluster key there is no tag,
-// and peers reject packets without one.
+// sendRequests sends the next heartbeat to each peer. Without a cluster key there is no tag, and peers reject packets
+// without a tag.
 func (p *prober) sendRequests() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -277,8 +278,8 @@ func (p *prober) sendRequests() {
 	}
 }
 
-// repeatRequests repeats the heartbeats that have no reply yet, so that loss does not look like silence. It
-// reports whether there were any.
+// repeatRequests repeats the heartbeats that have no reply yet, so that a lost packet does not look like a silent peer.
+// It reports whether any heartbeat was unanswered.
 func (p *prober) repeatRequests() (waiting bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -297,8 +298,8 @@ func (p *prober) repeatRequests() (waiting bool) {
 	return waiting
 }
 
-// runRequests sends heartbeats until stop is closed, and reports each round to sent.
-// It takes no lock of the Datapath, so a long Apply does not delay it.
+// runRequests sends heartbeats until stop is closed, and signals each round on sent. It takes none of the Datapath's
+// locks, so a long Apply does not delay the heartbeats.
 func (p *prober) runRequests(stop <-chan struct{}, sent chan<- struct{}) {
 	defer close(sent)
 	ticker := time.NewTicker(heartbeatEvery)
@@ -331,7 +332,7 @@ func (l *liveness) countRequest(view uint16) {
 	if l.view == view || l.down() {
 		l.differed = 0
 	}
-	l.missed++ // the reply resets it
+	l.missed++ // the reply resets the count
 	l.requests++
 	l.vouched = max(0, l.vouched-1)
 }
@@ -386,8 +387,8 @@ func (p *prober) receive(from netip.Addr, b []byte) {
 	l.heartbeat = steering.Heartbeat{View: l.view, Supervised: age(16) < supervisedWithin, Serving: age(18) < servingWithin}
 }
 
-// updateSlack recomputes a peer's slack from the strain. It leaves a peer that is already down alone, so that more
-// slack cannot revive it.
+// updateSlack recomputes a peer's slack from the strain. A peer that is already down keeps its slack, so that more
+// slack cannot revive the peer.
 func (p *prober) updateSlack(l *liveness) {
 	if !l.down() {
 		l.slack = max(l.strain, p.strain, 1) - 1
@@ -469,7 +470,7 @@ func (d *Datapath) updateLiveness() {
 		d.limits = limits
 		d.followPaths()
 	}
-	d.applied.node.ConvergingUntil = d.kernel.convergingUntil() // the heartbeats of peers extend it as well
+	d.applied.node.ConvergingUntil = d.kernel.convergingUntil() // the heartbeats of peers also extend this time
 	n, now := d.applied.node, monotonic()
 	extendConvergence(&n, differing, now)
 	if n != d.applied.node {
@@ -497,8 +498,8 @@ func beginTransition(n *bpf.Node, now uint64) {
 	extendConvergence(n, true, now)
 }
 
-// A heartbeat reply says how long ago the peer's workers and supervisor were last active. Up to these ages, they count
-// as running.
+// A heartbeat reply says how long ago the peer's workers and supervisor were last active. These processes count as
+// running if they were active within the following times.
 const (
 	servingWithin    = 500 * time.Millisecond // workers record every 250 ms that their event loops run
 	supervisedWithin = 2 * heartbeatEvery
@@ -522,7 +523,8 @@ func (d *Datapath) Heartbeats() map[netip.Addr]steering.Heartbeat {
 	return pulses
 }
 
-// CutOffPeers lists the peers that do not reply, but may be alive: their beacons arrive, or this node has lost its link.
+// CutOffPeers lists the peers that do not reply, but may be alive. A peer may be alive if its beacons arrive, or if
+// this node has lost its own link.
 func (d *Datapath) CutOffPeers() []netip.Addr { return d.prober.peersWith((*liveness).cutOff) }
 
 // DeadPeers lists the peers that have been silent for 14 s, and are not cut off.
@@ -546,8 +548,8 @@ func (p *prober) peersWith(property func(*liveness) bool) (peers []netip.Addr) {
 	return peers
 }
 
-// LoopHeartbeatFD returns the file descriptor of the array in which workers record that their
-// event loops run, or 0 if there is none. It is open until Close.
+// LoopHeartbeatFD returns the file descriptor of the array in which workers record that their event loops run, or 0 if
+// there is no such array. The descriptor is open until Close.
 func (d *Datapath) LoopHeartbeatFD() int {
 	if d.kernel == nil {
 		return 0
@@ -555,15 +557,15 @@ func (d *Datapath) LoopHeartbeatFD() int {
 	return d.kernel.LoopHeartbeat.FD()
 }
 
-// SilentPeers lists the peers whose programs do not reply. They are dead or cut off.
+// SilentPeers lists the peers whose programs do not reply. These peers are dead or cut off.
 func (d *Datapath) SilentPeers() []netip.Addr {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clone(d.silent)
 }
 
-// DownPeers lists the peers that have missed the last three heartbeats, or more on a full link. Unless
-// they are dead, the tunnel to them is broken.
+// DownPeers lists the peers that have missed the last three heartbeats. On a congested link, more misses are needed.
+// Such a peer is dead, or the tunnel to it is broken.
 func (d *Datapath) DownPeers() []netip.Addr { return d.prober.peersWith((*liveness).down) }
 
 // otherPeers returns all peers except this node.

@@ -14,8 +14,8 @@ type share struct {
 	active bool   // if false, the other backends take over this share
 }
 
-// ring returns, for each of the steering.Rows ring positions, the index in shares of the backend that takes new flows,
-// or -1. It implements Google's Maglev hashing (NSDI 2016, section 3.4) with weights.
+// ring returns one entry for each of the steering.Rows ring positions. The entry is the index in shares of the backend
+// that takes new flows, or -1. The algorithm is Google's Maglev hashing (NSDI 2016, section 3.4) with weights.
 //
 // The positions are first divided among all backends, and then the inactive backends' positions are reassigned. So when
 // a backend stops taking flows, only its own positions move. The order of shares does not affect the result.

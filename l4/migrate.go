@@ -27,8 +27,8 @@ import (
 // layoutVersion must be changed when a field changes its meaning, because the layout hash cannot detect that.
 const layoutVersion = "v2"
 
-// spare adds bytes to the entries of rows and peers. It is a variable, so that a test can
-// build another layout and migrate to it: -ldflags "-X github.com/cirque-lb/lb/l4.spare=8".
+// spare adds bytes to the entries of rows and peers. spare is a variable, so that a test can build another layout and
+// migrate to that layout: -ldflags "-X github.com/cirque-lb/lb/l4.spare=8".
 var spare = ""
 
 // ownSpec returns the programs and maps of this build.
@@ -89,8 +89,8 @@ type migration struct {
 	moved bool // an earlier attempt has moved some links
 }
 
-// otherLayouts finds the pin directories of other layouts. A directory without links is idle: an interrupted migration
-// left it behind.
+// otherLayouts finds the pin directories of other layouts. A directory without links is idle, and was left behind by an
+// interrupted migration.
 func (p pins) otherLayouts() (inUse, idle []pins) {
 	dirs, _ := filepath.Glob(filepath.Join(filepath.Dir(p.dir), "v[0-9]*"))
 	for _, dir := range dirs {
@@ -106,7 +106,7 @@ func (p pins) otherLayouts() (inUse, idle []pins) {
 	return inUse, idle
 }
 
-// migrationTo prepares to take over from another layout. It returns nil if there is none.
+// migrationTo prepares to take over from another layout. It returns nil if there is no other layout.
 func (p pins) migrationTo(k *kernel) (*migration, error) {
 	inUse, idle := p.otherLayouts()
 	var errs []error
@@ -131,11 +131,11 @@ func (p pins) migrationTo(k *kernel) (*migration, error) {
 var notCopied = []string{tableSlots, "clock", "scratch", "message", "accounts", "nat_key", "view_mismatch",
 	"allowance", "beacons", "handshakes", "loop_heartbeat", "supervised_at", "sample", "drops_sampled", "filter", "drops", "captures"}
 
-// programMaps lists the maps that the programs write for each packet or connection. They are
-// copied last, so that little is lost before the new programs run.
+// programMaps lists the maps that the programs write for each packet or connection. These maps are copied last, so that
+// little is lost before the new programs run.
 var programMaps = []string{"counters", "traffic", "flows"}
 
-// begin copies the other maps, unless some links have moved already.
+// begin copies the maps that are in neither programMaps nor notCopied, unless some links have moved already.
 func (m *migration) begin(k *kernel) error {
 	if m == nil || m.moved {
 		return nil
@@ -252,8 +252,8 @@ func (c *counts) UnmarshalBinary(b []byte) error {
 	return nil
 }
 
-// moveLinks moves the links of the old layout to the programs and pins of this one. If a move fails, the next call
-// repeats it. Packets keep flowing whether or not a link has moved.
+// moveLinks moves the links of the old layout to the programs and pins of this build's layout. If a move fails, the
+// next call repeats that move. Packets keep flowing whether or not a link has moved.
 func (m *migration) moveLinks(to pins, program func(pin string, l link.Link) (*ebpf.Program, error)) error {
 	paths, _ := filepath.Glob(filepath.Join(m.from.dir, "link_*"))
 	var errs []error

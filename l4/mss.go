@@ -41,8 +41,7 @@ func segmentLimit(vip netip.Addr, clients, peerMTU, overhead int) int {
 	return min(room-headers, maxSegment)
 }
 
-// limitSegments sets the MSS of the VIPs' listening sockets. Clients receive it in the
-// SYN-ACK.
+// limitSegments sets the MSS of the VIPs' listening sockets. Clients receive the MSS in the SYN-ACK.
 func (d *Datapath) limitSegments() error {
 	clients := d.clientMTU()
 	d.mss = 0
@@ -70,8 +69,9 @@ func limitSockets(b steering.SteeredBind, limit int, sockets map[uint64]int) err
 	return nil
 }
 
-// limitSocket sets the MSS on fd, but only if fd still refers to one of sockets, which is keyed by cookie. The check is
-// needed because the owner may close the descriptor after Apply returns, and its number may be reused.
+// limitSocket sets the MSS on fd, but only if fd still refers to a socket in the sockets map, which is keyed by cookie.
+// The check is needed because the owner may close the descriptor after Apply returns, and the descriptor's number may
+// be reused.
 func limitSocket(fd, limit int, sockets map[uint64]int) error {
 	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {

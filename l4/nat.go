@@ -99,8 +99,8 @@ func (d *Datapath) routeNewBackends(next write) {
 	d.nat.unrouted = next.table == tableBackends && next.value != nil
 }
 
-// finishNAT runs after the writes of Apply. When no NAT service is left, it removes the NAT program and the flow table,
-// even if an earlier process created them.
+// finishNAT runs after the writes of Apply. When no NAT service is left, finishNAT removes the NAT program and the flow
+// table, even if an earlier process created them.
 func (d *Datapath) finishNAT() {
 	if d.kernel == nil {
 		return

@@ -9,7 +9,7 @@ import (
 )
 
 // The NAT program is attached as a tc filter, because TCX needs Linux 6.6. A filter outlives the process without a pin,
-// and the next process replaces its program atomically.
+// and the next process replaces the filter's program atomically.
 
 const natPriority = 6080 // tc filter priority; other software commonly uses 1 and 49152
 

@@ -12,12 +12,12 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// sourcePorts finds the source ports for NAT flows, which are the ports that the kernel never assigns to the node's own
-// sockets. Otherwise a flow and a health check could end up with the same addresses and ports. The sysctl files are
-// kept open, because they belong to the network namespace in which they were opened.
+// sourcePorts finds the source ports for NAT flows. NAT uses only ports that the kernel never assigns to the node's own
+// sockets. With other ports, a flow and a health check could end up with the same addresses and ports. The sysctl files
+// are kept open, because they belong to the network namespace in which they were opened.
 type sourcePorts struct {
 	ephemeral, reserved *os.File
-	written             [2]string // their contents at the last write
+	written             [2]string // the files' contents at the last write
 	count               int
 }
 
@@ -59,14 +59,14 @@ func (p *sourcePorts) write(m *ebpf.Map) error {
 	return nil
 }
 
-// unusedPorts returns the ports outside a range such as "32768 60999", and those in a list such as
-// "40000-49999,50005".
+// unusedPorts returns the ports outside the ephemeral range, together with the ports in the reserved list. The range
+// looks like "32768 60999", and the list like "40000-49999,50005".
 func unusedPorts(ephemeral, reserved string) *bpf.NATPorts {
 	ports := new(bpf.NATPorts)
 	var used [len(ports.Port)]bool
 	mark := func(span string, as bool) {
 		var first, last uint16
-		_, _ = fmt.Sscan(strings.Replace(span, "-", " ", 1), &first, &last) // a single port has no last one
+		_, _ = fmt.Sscan(strings.Replace(span, "-", " ", 1), &first, &last) // last is missing for a single port
 		for port := int(first); port <= int(max(first, last)); port++ {
 			used[port] = as
 		}

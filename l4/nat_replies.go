@@ -11,8 +11,9 @@ import (
 )
 
 // routeReplies selects the outgoing interface for replies to flows that peers send through the tunnel. The BPF program
-// can look up routes only if the host has IP forwarding on. Otherwise it replies on the interface where the packet
-// arrived, and that does not lead to the client if the nodes have a private network between them.
+// can look up routes only if the host has IP forwarding on. Without forwarding, the program would reply on the
+// interface where the packet arrived. That interface does not lead to the client if the nodes have a private network
+// between them.
 func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
 	var tunnel netlink.Link
 	for index := range d.tunnels {

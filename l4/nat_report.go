@@ -88,7 +88,7 @@ func (d *Datapath) natShortages() (problems []string) {
 	return slices.Compact(problems)
 }
 
-// explainNAT adds the entry of the flow, and reports whether this node has one.
+// explainNAT adds the flow's NAT entry, and reports whether this node has such an entry.
 func (e *Explanation) explainNAT(d *Datapath) bool {
 	entry, live := d.flows.find(e.Tuple)
 	if !live {
@@ -117,8 +117,8 @@ func stateOf(e *bpf.NATEntry) string {
 	return "half-open"
 }
 
-// BackendName returns the backend's address, with its port if the service translates ports. It returns "" if there is
-// no backend.
+// BackendName returns the backend's address, including the port if the service translates ports. It returns "" if there
+// is no backend.
 func (e *Explanation) BackendName() string {
 	if !e.Backend.IsValid() {
 		return ""

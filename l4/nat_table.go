@@ -26,8 +26,8 @@ const (
 	sweepBatch      = 1024             // entries per system call
 )
 
-// flowTable is the flow table of NAT services (bpf/nat_flow.h). The program adds flows and ignores
-// those that have ended; a sweep removes and counts them. Its methods may be called concurrently.
+// flowTable is the flow table of NAT services (bpf/nat_flow.h). The program adds flows, and ignores flows that have
+// ended. A sweep removes the ended flows, and counts the rest. The methods may be called concurrently.
 type flowTable struct {
 	mu     sync.RWMutex // guards kernel and table; locked for reading while they are in use
 	kernel *kernel
@@ -70,7 +70,7 @@ func (d *Datapath) runSweeps() {
 	}
 }
 
-// open adopts the table of an earlier process, or creates one for this number of flows.
+// open adopts the table of an earlier process, or creates a table for this number of flows.
 func (t *flowTable) open(k *kernel, flows int) error {
 	if t.capacity() > 0 {
 		return nil
@@ -86,8 +86,8 @@ func (t *flowTable) open(k *kernel, flows int) error {
 	return err
 }
 
-// replaceFlowTable installs a new table, copies the flows of old into it, and closes old, which may be nil. Flows that
-// begin during the copy, or that do not fit, are lost.
+// replaceFlowTable installs a new table, copies the flows from old into the new table, and closes old. old may be nil.
+// Flows that begin during the copy, or that do not fit, are lost.
 func replaceFlowTable(k *kernel, old *ebpf.Map, entries uint32) (*ebpf.Map, error) {
 	defer old.Close()
 	table, err := ebpf.NewMap(&ebpf.MapSpec{
@@ -119,7 +119,7 @@ func (t *flowTable) close() error {
 	return err
 }
 
-// use calls f if the table exists, and keeps it open meanwhile.
+// use calls f if the table exists, and keeps the table open during the call.
 func (t *flowTable) use(f func()) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -198,8 +198,8 @@ func (c *flowCounts) add(key *bpf.NATTuple, e *bpf.NATEntry) {
 	}
 }
 
-// removeUnchanged removes an entry and reports true, unless the program has written it since it was
-// read. The kernel has no conditional removal, so an entry that changes at the last moment is restored.
+// removeUnchanged removes an entry and reports true, unless the program has changed the entry since it was read. The
+// kernel has no conditional removal, so an entry that changes at the last moment is restored.
 func (t *flowTable) removeUnchanged(key *bpf.NATTuple, read *bpf.NATEntry) bool {
 	var e bpf.NATEntry
 	if t.table.Lookup(key, &e) == nil && e != *read {
@@ -247,8 +247,8 @@ func (t *flowTable) find(flow steering.Tuple) (e bpf.NATEntry, live bool) {
 	return e, live
 }
 
-// destroy removes a flow, or returns ENOENT if it has already ended. Client and backend each get an RST in reply to
-// their next segment.
+// destroy removes a flow, or returns ENOENT if the flow has already ended. Client and backend each get an RST in reply
+// to their next segment.
 func (t *flowTable) destroy(flow steering.Tuple) error {
 	err := error(unix.ENOENT)
 	t.use(func() { err = t.table.Delete(keyOfTuple(flow)) })

@@ -14,10 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// NeighbourCheck finds VIPs in the subnet of a network interface. Hosts in that subnet
-// cannot reach them: they look up such an address by ARP (RFC 826) or neighbour discovery
-// (RFC 4861), and lbd does not answer, because every node of a cluster has the VIP. Its
-// methods may be called concurrently.
+// NeighbourCheck finds VIPs in the subnet of a network interface. Hosts in that subnet cannot reach such a VIP. They
+// look the address up by ARP (RFC 826) or neighbour discovery (RFC 4861), and lbd does not answer, because every node
+// of a cluster has the VIP. The methods may be called concurrently.
 type NeighbourCheck struct {
 	network *netlink.Handle
 	vips    func() []netip.Addr
@@ -57,8 +56,7 @@ func (l *NeighbourCheck) Unanswered() []Unanswered {
 	return slices.Clone(l.unanswered)
 }
 
-// Run looks up all VIPs every minute, and within 10 s after their list changed, until ctx
-// ends.
+// Run looks up all VIPs every minute, and within 10 s after the list of VIPs has changed. It returns when ctx ends.
 func (l *NeighbourCheck) Run(ctx context.Context) error {
 	defer l.network.Close()
 	ticker := time.NewTicker(lookupTime)

@@ -16,8 +16,8 @@ import (
 )
 
 // ReplyFor makes the programs answer ARP requests and neighbour solicitations for exactly these VIPs. The keys of vips
-// are the indexes of interfaces in Options.Announce, or of their bonds or bridges. The programs keep answering while no
-// lbd runs.
+// are the indexes of interfaces in Options.Announce, or of these interfaces' bonds or bridges. The programs keep
+// answering while no lbd runs.
 func (d *Datapath) ReplyFor(vips map[int][]netip.Addr) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -26,7 +26,7 @@ func (d *Datapath) ReplyFor(vips map[int][]netip.Addr) error {
 	return errors.Join(d.readHost(), d.reconcileReplies())
 }
 
-// reconcileReplies writes the replies with the current MAC addresses, and joins their multicast groups.
+// reconcileReplies writes the replies with the current MAC addresses, and joins the VIPs' multicast groups.
 func (d *Datapath) reconcileReplies() error {
 	if d.upkeep.replies == nil {
 		return nil // keep the replies that an earlier process set up
@@ -55,7 +55,8 @@ func (d *Datapath) reconcileReplies() error {
 	return errors.Join(errs...)
 }
 
-// withTops returns the named interfaces that exist, and the bonds and bridges of those that are ports.
+// withTops returns the named interfaces that exist. For each interface that is a port, it also returns the bond or
+// bridge.
 func withTops(h *netdev.Host, names []string) (links []netlink.Link) {
 	for _, name := range names {
 		if l := h.Named(name); l != nil {
@@ -80,8 +81,8 @@ func (d *Datapath) RepliesFor() ([]netip.Addr, error) {
 	return slices.SortedFunc(maps.Keys(vips), netip.Addr.Compare), err
 }
 
-// solicitedNodes contains the multicast groups for neighbour solicitations (RFC 4291, section
-// 2.7.1). A group has the last three bytes of the address.
+// solicitedNodes contains the multicast groups for neighbour solicitations (RFC 4291, section 2.7.1). A group's address
+// ends with the last three bytes of the solicited address.
 var solicitedNodes = netip.MustParsePrefix("ff02::1:ff00:0/104")
 
 func solicitedNode(vip netip.Addr) netip.Addr {
@@ -90,9 +91,8 @@ func solicitedNode(vip netip.Addr) netip.Addr {
 	return netip.AddrFrom16(group)
 }
 
-// joinGroups joins the groups to which hosts send solicitations for the VIPs, and leaves all
-// others that it joined earlier. The kernel keeps such a membership without a process (ip -6
-// address add GROUP dev IFACE autojoin).
+// joinGroups joins the groups to which hosts send solicitations for the VIPs, and leaves all other groups that it
+// joined earlier. The kernel keeps such a membership without a process (ip -6 address add GROUP dev IFACE autojoin).
 func joinGroups(network *netlink.Handle, link netlink.Link, vips []netip.Addr) (joined []netip.Addr, err error) {
 	want := map[netip.Addr]bool{}
 	for _, vip := range vips {

@@ -24,11 +24,11 @@ const (
 	reachability = unix.NUD_REACHABLE | unix.NUD_STALE | unix.NUD_DELAY | unix.NUD_PROBE | unix.NUD_PERMANENT
 )
 
-// errByKernel is a note, not a problem: no faster path exists.
+// errByKernel is reported as a note, not as a problem, because no faster path exists.
 var errByKernel = errors.New("XDP cannot send through this interface, so the kernel sends the packets, which is slower")
 
-// nextHops finds the next hops of peers and backends in the kernel's routes. It reads the
-// interfaces and neighbours once for all of them.
+// nextHops finds the next hops of peers and backends in the kernel's routes. It reads the interfaces and neighbours
+// only once for all lookups.
 type nextHops struct {
 	network    *netlink.Handle
 	host       *netdev.Host
@@ -72,8 +72,8 @@ type nextHop struct {
 	local   bool // the packet stays on this host
 }
 
-// find returns the next hop of an address, without resolving its MAC address. kind is
-// "peer" or "backend", for errors.
+// find returns the next hop of an address, without resolving the hop's MAC address. kind is "peer" or "backend", for
+// error messages.
 func (w *nextHops) find(kind string, address netip.Addr) (found nextHop, err error) {
 	route, err := w.route(address)
 	if err != nil {
@@ -94,8 +94,8 @@ func (w *nextHops) find(kind string, address netip.Addr) (found nextHop, err err
 	return found, nil
 }
 
-// gatewayOf returns the gateway of a route, which may have the other IP version (RFC 5549),
-// or the address itself on a local network.
+// gatewayOf returns the gateway of a route. For an address on a local network, it returns the address itself. The
+// gateway may have the other IP version (RFC 5549).
 func gatewayOf(route netlink.Route, address netip.Addr) netip.Addr {
 	if gateway, ok := netip.AddrFromSlice(route.Gw); ok {
 		return gateway.Unmap()
@@ -108,7 +108,7 @@ func gatewayOf(route netlink.Route, address netip.Addr) netip.Addr {
 	return address
 }
 
-// route returns the route to an address in the first VRF that has one.
+// route returns the route to an address, from the first VRF that has such a route.
 func (w *nextHops) route(address netip.Addr) (_ netlink.Route, err error) {
 	for _, vrf := range w.vrfs {
 		var routes []netlink.Route
@@ -142,7 +142,7 @@ func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 	return p, nil
 }
 
-// backend writes the next hop of a backend into b, as peer does.
+// backend is like the method peer, but writes a backend's next hop into b.
 func (w *nextHops) backend(b *bpf.Backend) (missing error) {
 	address := b.Address.Addr()
 	b.Source, b.ValidUntil, b.Ifindex, b.MTU, b.MACs = bpf.Address{}, 0, 0, maxMTU, [2][6]byte{}
@@ -184,7 +184,7 @@ func (w *nextHops) macs(hop nextHop) (macs [2][6]byte, err error) {
 	return macs, err
 }
 
-// neighbour returns the MAC address of next, and lets the kernel confirm it.
+// neighbour returns the MAC address of next, and lets the kernel confirm that address.
 func (w *nextHops) neighbour(iface int, next netip.Addr) (net.HardwareAddr, error) {
 	n, known := w.neighbours[neighbourKey{iface, next}]
 	if !known || n.State&reachability == 0 || len(n.HardwareAddr) != 6 {
@@ -197,12 +197,12 @@ func (w *nextHops) neighbour(iface int, next netip.Addr) (net.HardwareAddr, erro
 	return n.HardwareAddr, nil
 }
 
-// resolve makes the kernel resolve or confirm a neighbour, as if it had a packet for it.
+// resolve makes the kernel resolve or confirm a neighbour, as if a packet were waiting for that neighbour.
 func (w *nextHops) resolve(iface int, next netip.Addr) {
 	family := netlink.FAMILY_V4
 	if next.Is6() {
 		family = netlink.FAMILY_V6
 	}
-	// An error needs no report: the next refresh finds the neighbour unresolved.
+	// An error needs no report, because the next refresh finds the neighbour unresolved.
 	_ = w.network.NeighSet(&netlink.Neigh{LinkIndex: iface, Family: family, IP: next.AsSlice(), Flags: netlink.NTF_USE})
 }

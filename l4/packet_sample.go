@@ -17,7 +17,7 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// A PacketSample is a packet that the programs received, with their verdict.
+// A PacketSample is a packet that the programs received, together with the programs' verdict.
 type PacketSample struct {
 	At      time.Time
 	Verdict string // aborted, drop, pass, tx or redirect
@@ -109,8 +109,8 @@ func (d *Datapath) runDrops(drops *ringbuf.Reader) {
 	}
 }
 
-// watchDrops starts the events about dropped packets. The first Apply calls it, because the
-// receiver of the events may not be ready earlier.
+// watchDrops starts the events about dropped packets. The first Apply calls watchDrops, because the receiver of the
+// events may not be ready earlier.
 func (d *Datapath) watchDrops() {
 	if d.options.Note == nil || d.kernel == nil || d.drops != nil {
 		return

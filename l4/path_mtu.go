@@ -9,8 +9,8 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// Routers between nodes report the MTU of the path to a peer by ICMP. The programs record and
-// apply it (bpf/decap.h). It expires after pathMTUTTL, as RFC 1191, section 6.3, recommends.
+// Routers between nodes report the MTU of the path to a peer by ICMP. The programs record and apply this path MTU
+// (bpf/decap.h). The recorded value expires after pathMTUTTL, as RFC 1191, section 6.3, recommends.
 const pathMTUTTL = 10 * time.Minute
 
 const pathWords = int(unsafe.Sizeof(bpf.PathMTU{}) / 8)
@@ -29,8 +29,8 @@ func (k *kernel) forgetPath(index uint32) {
 	}
 }
 
-// narrow lowers the MTU of a peer to the reported path MTU until that expires. note is a
-// line for the report, or "".
+// narrow lowers a peer's MTU to the reported path MTU, unless the reported value has expired. note is a line for the
+// Report, or "".
 func (k *kernel) narrow(index uint32, p *bpf.Peer, now uint64) (note string) {
 	path := k.path(index)
 	switch {
@@ -39,7 +39,7 @@ func (k *kernel) narrow(index uint32, p *bpf.Peer, now uint64) (note string) {
 	case now > path.At+uint64(pathMTUTTL):
 		k.forgetPath(index)
 		return ""
-	case path.MTU > uint32(p.MTU): // they are equal if the kernel has learnt it as well, from a padded heartbeat
+	case path.MTU > uint32(p.MTU): // the two MTUs are equal if the kernel has also learnt the path MTU, from a padded heartbeat
 		return ""
 	}
 	p.MTU = uint16(path.MTU)

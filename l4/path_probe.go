@@ -19,12 +19,12 @@ import (
 )
 
 // A PathProber tests whether backends receive the packets of services without NAT. It sends a SYN to the VIP the same
-// way as bpf/service.h, either through a tunnel or to the backend's MAC address, and waits for the reply. It therefore
-// needs no support from the backend, and works however the backend decapsulates.
+// way as bpf/service.h, either through a tunnel or to the backend's MAC address, and waits for the reply. The test
+// therefore needs no support from the backend, and works with any method of decapsulation.
 //
-// Probes use packet sockets, because the VIP is a local address of the node: its kernel would keep
-// the SYN, and drop the reply. The zero value is usable, and opens its sockets for the first probe.
-// Probe may be called concurrently.
+// Probes use packet sockets, because the VIP is a local address of the node. With a normal socket, the node's kernel
+// would keep the SYN, and drop the reply. The zero value is usable, and opens its sockets for the first probe. Probe
+// may be called concurrently.
 type PathProber struct {
 	routes   probeRoutes
 	refusals refusals
@@ -38,15 +38,15 @@ type PathProber struct {
 	closed  bool
 }
 
-// ErrNotProbed means that this node cannot send a probe. It implies nothing about the backend.
+// ErrNotProbed means that this node cannot send a probe. The error implies nothing about the backend.
 var ErrNotProbed = errors.New("not probed")
 
-// probeRepeat is the time after which a probe is sent again. It covers a lost packet, and the
-// resolution of the next hop.
+// probeRepeat is the time after which a probe is sent again. Repeating makes up for a lost packet, or a next hop that
+// was still being resolved.
 const probeRepeat = 200 * time.Millisecond
 
-// refusalDelay is how long to wait for "port unreachable" after the reply to a later packet has arrived. The two can be
-// reordered, because they may use different queues.
+// refusalDelay is how long to wait for "port unreachable" after the reply to a later packet has arrived. The two
+// messages can be reordered, because they may use different queues.
 const refusalDelay = 50 * time.Millisecond
 
 // Probe sends a probe along path and describes the reply. If ctx ends without a reply, the error gives the likely
@@ -114,7 +114,7 @@ func (p *PathProber) judge(ctx context.Context, probe pathProbe, r probeReply, m
 	late := time.After(refusalDelay)
 	for ok := true; ok; r, ok = probe.await(ctx, more, late) {
 		if r.flags&tcpSYN != 0 {
-			_ = p.send(probe.probeRoute, probe.reset()) // without it, the connection expires
+			_ = p.send(probe.probeRoute, probe.reset()) // if the reset is lost, the connection expires
 		}
 		if r.refused || r.flags&tcpRST != 0 && probe.needsListener() {
 			return "", probe.refusal()
@@ -228,7 +228,7 @@ func (p *PathProber) runReplies(socket *os.File) {
 		p.mu.Lock()
 		select {
 		case p.waiting[r.port] <- r:
-		default: // the probe has ended, or has its replies
+		default: // the probe has ended, or already has its replies
 		}
 		p.mu.Unlock()
 	}

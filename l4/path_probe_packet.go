@@ -27,7 +27,7 @@ const (
 	tcpSYN, tcpRST, tcpACK = 0x02, 0x04, 0x10
 
 	// probeTTL allows one forwarding step, so that a backend can pass the probe to a container. A backend that lacks
-	// the VIP routes the probe back to a node instead. The TTL expires there, before the probe can reach another
+	// the VIP routes the probe back to a node instead. The TTL expires at that node, before the probe can reach another
 	// backend.
 	probeTTL = 2
 	outerTTL = 64
@@ -52,9 +52,9 @@ func newPathProbe(path steering.BackendPath, token uint32) pathProbe {
 	return p
 }
 
-// requests returns the packets to send. For a TCP port, that is one SYN. A UDP server need not answer a datagram, so
-// its host gets both a SYN and an echo request, in case its firewall allows only one of them. They are preceded by an
-// empty datagram, which reveals whether the UDP port is closed.
+// requests returns the packets to send. A TCP port gets one SYN. A UDP server need not answer a datagram, so its host
+// gets both a SYN and an echo request, in case the host's firewall allows only one of the two. An empty datagram
+// precedes these two packets, and reveals whether the UDP port is closed.
 func (p pathProbe) requests() [][]byte {
 	syn := p.segment(p.token-1, tcpSYN)
 	if p.needsListener() {
@@ -90,7 +90,7 @@ func (p pathProbe) segment(sequence uint32, flags byte) []byte {
 	return p.packet(unix.IPPROTO_TCP, tcp, 16)
 }
 
-// packet sets the checksum at its offset in the payload, and adds the headers that forward_to in
+// packet writes the checksum at the offset checksumAt in the payload, and adds the headers that forward_to in
 // bpf/service.h would send.
 func (p pathProbe) packet(protocol byte, payload []byte, checksumAt int) []byte {
 	var pseudo []byte // RFC 9293, section 3.1; the sum is the same for the layout of IPv6
@@ -184,9 +184,9 @@ func replyFilter6(mark uint16) []unix.SockFilter {
 	return replyFilter(mark, 6, 40, unix.IPPROTO_ICMPV6, 1<<8|4)
 }
 
-// replyFilter returns a classic BPF program that accepts replies to probes. It matches ICMP messages, SYNs and RSTs
-// whose token begins with mark, and datagrams and "port unreachable" errors at those tokens' ports. protocolAt and
-// payloadAt are offsets in the IP packet. closed holds the ICMP type and code of "port unreachable".
+// replyFilter returns a classic BPF program that accepts replies to probes. ICMP messages, SYNs and RSTs match if their
+// token begins with mark. Datagrams and "port unreachable" errors match if their port belongs to such a token.
+// protocolAt and payloadAt are offsets in the IP packet. closed holds the ICMP type and code of "port unreachable".
 func replyFilter(mark uint16, protocolAt, payloadAt, icmp, closed uint32) []unix.SockFilter {
 	const (
 		loadByte = unix.BPF_LD | unix.BPF_B | unix.BPF_ABS

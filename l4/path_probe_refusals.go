@@ -10,7 +10,8 @@ import (
 )
 
 // Linux sends a node at most one "port unreachable" per second (icmp_ratelimit), and without that message a closed UDP
-// port looks open. So the closed ports of a backend are probed in turn, and each keeps its last result in between.
+// port looks open. So the closed ports of a backend are probed in turn, and each port keeps its last result until its
+// next probe.
 const (
 	refusalSpacing = 1500 * time.Millisecond // for each closed port
 	refusalMemory  = time.Hour               // for ports that are no longer probed

@@ -14,12 +14,12 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// probeRoute holds a probe's next hop and the local addresses that it is sent from.
+// probeRoute holds a probe's next hop and the local addresses that the probe is sent from.
 type probeRoute struct {
 	ifindex int
 	mac     net.HardwareAddr // nil on a link without addresses
 	source  netip.Addr       // source address of the outer header
-	client  netip.Addr       // receives the reply; it has the IP version of the VIP
+	client  netip.Addr       // the address that receives the reply; same IP version as the VIP
 	local   bool             // the backend is on this node
 }
 

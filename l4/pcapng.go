@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/bpf"
 )
 
-// Pcapng writes captured packets as a file for tcpdump and Wireshark. Each packet has its
-// verdict, and its reason as a comment.
+// Pcapng writes captured packets as a file for tcpdump and Wireshark. Each packet is stored with its verdict, and with
+// the reason as a comment.
 type Pcapng struct {
 	w          io.Writer
 	interfaces map[int]uint32 // interface index to number in the file

@@ -39,13 +39,13 @@ func (p pins) base() string { return filepath.Dir(p.dir) }
 
 func (p pins) mapPath(name string) string { return filepath.Join(p.dir, "map_"+name) }
 
-// linkPath returns the pin path of a link, for example link_xdp_eth0. bpffs does not allow dots in names, so they are
+// linkPath returns the pin path of a link, for example link_xdp_eth0. bpffs does not allow dots in names, so dots are
 // replaced by colons, which never occur in interface names.
 func (p pins) linkPath(kind, name string) string {
 	return filepath.Join(p.dir, "link_"+kind+"_"+strings.ReplaceAll(name, ".", ":"))
 }
 
-// links returns the pinned links of a kind: interface name to path.
+// links returns the pinned links of a kind, as a map from interface name to path.
 func (p pins) links(kind string) map[string]string {
 	found := map[string]string{}
 	paths, _ := filepath.Glob(p.linkPath(kind, "*"))
@@ -65,7 +65,7 @@ func (p pins) anyAttached() bool {
 // bpffsRoot is the standard mount point of bpffs.
 const bpffsRoot = "/sys/fs/bpf"
 
-// open creates the directory, and mounts a bpffs if there is none.
+// open creates the directory, and mounts a bpffs if none is mounted.
 func (p pins) open() error {
 	root := bpffsRoot
 	if !strings.HasPrefix(p.dir, bpffsRoot+"/") {
@@ -96,8 +96,8 @@ func onBPFFS(path string) bool {
 // loader is bpf.Load. Tests replace it to reuse programs, because the verifier would take most of their time.
 type loader func(*ebpf.CollectionSpec, ebpf.CollectionOptions) (bpf.Objects, error)
 
-// load loads the programs that o needs with the pinned maps, and pins the maps that are new. It
-// reports whether pinned maps existed.
+// load loads the programs that o needs. It reuses the pinned maps, and pins the maps that are new. It reports whether
+// pinned maps existed.
 func (p pins) load(o Options) (*kernel, bool, error) {
 	spec, err := ownSpec()
 	if err != nil {
@@ -135,8 +135,8 @@ func (p pins) load(o Options) (*kernel, bool, error) {
 	return k, len(pinned) > 0, nil
 }
 
-// needs reports whether a Datapath can ever attach a program. The verifier needs about 0.3 s
-// for steer_packet. All maps are loaded in any case, so the layout does not depend on the options.
+// needs reports whether a Datapath can ever attach a program. Skipping a program saves time, because the verifier takes
+// about 0.3 s for steer_packet. All maps are loaded in any case, so the layout does not depend on the options.
 func (o Options) needs(program string) bool {
 	switch program {
 	case bpf.SteerPacket:
@@ -202,8 +202,7 @@ func (k *kernel) maps() map[string]*ebpf.Map {
 	}
 }
 
-// remove detaches the programs and removes all pins. The kernel frees the maps with the
-// last program.
+// remove detaches the programs and removes all pins. The kernel frees the maps when the last program is gone.
 func (p pins) remove() error {
 	links, _ := filepath.Glob(filepath.Join(p.dir, "link_*"))
 	pinned, _ := filepath.Glob(filepath.Join(p.dir, "map_*"))

@@ -22,8 +22,8 @@ type placement struct {
 	byKernel bool // the kernel, not XDP, sends all frames to peers and backends
 }
 
-// place attaches the programs so that each packet of an inlet passes the XDP program exactly once,
-// and detaches them from all other interfaces. It changes nothing that is right already.
+// place attaches the programs so that each packet of an inlet passes the XDP program exactly once. It detaches the
+// programs from all other interfaces. Attachments that are already right are left alone.
 func (d *Datapath) place() {
 	inlets, before := d.inlets(), d.placed
 	d.placed = placement{modes: map[int]lb.FastpathMode{}, finders: map[int]bool{}}
@@ -37,7 +37,8 @@ func (d *Datapath) place() {
 			candidates[trunk.Attrs().Index] = true
 		}
 	}
-	d.placed.note(d.attach.detachOthers("xdp", candidates)) // first, because the kernel attaches no XDP program below another one
+	// Detach first, because the kernel attaches no XDP program below another XDP program.
+	d.placed.note(d.attach.detachOthers("xdp", candidates))
 	reports := map[string]InterfaceReport{}
 	for _, in := range slices.SortedStableFunc(slices.Values(inlets), d.lowestFirst) {
 		mode, why := d.placeAt(in)
@@ -97,7 +98,7 @@ func (d *Datapath) lowestFirst(a, b inlet) int {
 	return cmp.Compare(height(a), height(b))
 }
 
-// placeAt attaches the XDP program so that it sees an inlet's packets. It returns the resulting mode, and an
+// placeAt attaches the XDP program so that the program sees an inlet's packets. It returns the resulting mode, and an
 // explanation if the mode is not native or the program runs on another interface.
 func (d *Datapath) placeAt(in inlet) (lb.FastpathMode, string) {
 	l := in.link
@@ -134,9 +135,10 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 	return result
 }
 
-// trunkOf returns the card or bond on which a native program can steer a VLAN's packets, or nil. A program there sees
-// the packets of all VLANs, so the card qualifies only if none of its VLANs leads to other hosts or to another VRF. For
-// the same reason, the program is never moved down to the ports of a bridge or to the parent of a macvlan.
+// trunkOf returns the card or bond on which a native program can steer a VLAN's packets, or nil. A program on that
+// device sees the packets of all VLANs, so the device qualifies only if none of its VLANs leads to other hosts or to
+// another VRF. For the same reason, the program is never moved down to the ports of a bridge or to the parent of a
+// macvlan.
 func trunkOf(h *netdev.Host, vlan netlink.Link) netlink.Link {
 	parent := h.Parent(vlan)
 	if vlan.Type() != "vlan" || parent == nil || h.Master(parent) != nil ||

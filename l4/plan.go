@@ -15,8 +15,7 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// limits bound a Steering to half of each map, so that the old and the new Steering fit
-// while Apply replaces one by the other.
+// limits bound a Steering to half of each map, so that the old and the new Steering both fit during Apply.
 var limits = []struct {
 	what string
 	most int
@@ -55,8 +54,8 @@ type derivation struct {
 	rows    []uint64 // as the programs read them
 }
 
-// plan returns the tables for s. A peer, VIP or socket keeps its number. The number of a
-// removed one is reused only after its removal has been applied.
+// plan returns the tables for s. A peer, VIP or socket keeps its number. The number of a removed object is reused only
+// after the removal has been applied.
 func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 	for _, l := range limits {
 		if n := l.size(s); n > l.most {
@@ -90,8 +89,8 @@ func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 }
 
 // leavesSlotsToQueues reports whether sk_lookup should pass all connections on, so that the sockets' own programs
-// select the slot by receive queue. A node with tunnels never does this, because many network cards put all of a peer's
-// tunnel packets into one queue.
+// select the slot by receive queue. The result is always false on a node with tunnels, because many network cards put
+// all of a peer's tunnel packets into one queue.
 func leavesSlotsToQueues(s steering.Steering) bool {
 	return len(s.Tags) == 0 && len(s.Binds) > 0 && !slices.ContainsFunc(s.Binds, func(b steering.SteeredBind) bool { return !b.ByQueue })
 }
@@ -132,7 +131,7 @@ func (p *planner) planNode(s steering.Steering, have, want tables) bpf.Node {
 	return n
 }
 
-// planSlots gives each socket an index, and lists the live ones of each bind.
+// planSlots gives each socket an index, and lists the live sockets of each bind.
 func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tables) error {
 	index := inverse(have.slots)
 	free := freeNumbers(have.slots, bpf.Slots, 0)
@@ -161,7 +160,7 @@ func (p *planner) planSlots(binds []steering.SteeredBind, have tables, want *tab
 			}
 		}
 		if len(live) == 0 {
-			live = all // no slot is live: a socket may still serve, so use all
+			live = all // no slot is live, but a socket may still serve, so use all slots
 		}
 		if len(live) > bpf.BindSlots {
 			return fmt.Errorf("%s has %d slots: at most %d", b.Bind, len(live), bpf.BindSlots)
@@ -218,8 +217,7 @@ func (p *planner) derive(epochs []steering.Epoch, gone []string) *derivation {
 	return d
 }
 
-// pack returns the rows as the programs read them. Without an epoch, this node owns all of
-// them.
+// pack returns the rows as the programs read them. Without an epoch, this node owns all rows.
 func (d *derivation) pack(local []uint16) []uint64 {
 	rows := make([]uint64, steering.Rows)
 	for row := range rows {
@@ -245,7 +243,7 @@ func (p *planner) number(members []steering.Member, self string, have tables, wa
 			continue
 		}
 		if p.otherVersion(m) {
-			continue // it owns no row
+			continue // the member owns no row
 		}
 		address := bpf.AddressOf(m.Address)
 		at, known := index[address]
@@ -276,8 +274,8 @@ func (p *planner) ownersOf(e steering.Epoch) []int16 {
 	return p.owners[digest]
 }
 
-// otherVersion reports whether a member has an address of the other IP version. No tunnel
-// packet of this node can reach it, so its share of the rows goes to the other members.
+// otherVersion reports whether a member has an address of the other IP version. This node's tunnel packets cannot reach
+// such a member, so that member's share of the rows goes to the other members.
 func (p *planner) otherVersion(m steering.Member) bool {
 	return m.Address.Unmap().Is4() != p.address.Is4()
 }
@@ -312,8 +310,8 @@ func (p *planner) forget(epochs []steering.Epoch) {
 	}
 }
 
-// planVIPs gives each VIP address a place in the table, and its list of ports a number. A
-// changed list gets a new number, so that a single store replaces it.
+// planVIPs gives each VIP address a place in the table, and assigns a number to the VIP's list of ports. A changed list
+// gets a new number, so that a single write switches to the new list.
 func planVIPs(s steering.Steering, services map[steering.VIP]uint32, have tables, want *tables) error {
 	served, err := portsOf(s, services)
 	if err != nil {
@@ -417,8 +415,8 @@ func takesFragments(s steering.Steering, vip netip.Addr) bool {
 	return slices.ContainsFunc(s.Fragments, func(a netip.Addr) bool { return a.Unmap() == vip.Unmap() })
 }
 
-// rowHash returns the hash that selects the row of a flow. It equals flowHash, but ignores
-// the ports if the VIP accepts fragments.
+// rowHash returns the hash that selects the row of a flow. The hash equals flowHash, but ignores the ports if the VIP
+// accepts fragments.
 func rowHash(s steering.Steering, t steering.Tuple) uint64 {
 	if takesFragments(s, t.Dst.Addr()) {
 		t.Src, t.Dst = netip.AddrPortFrom(t.Src.Addr(), 0), netip.AddrPortFrom(t.Dst.Addr(), 0)

@@ -15,7 +15,7 @@ import (
 // backend is the identity of a numbered backend, without its next hop.
 type backend struct {
 	address bpf.Address
-	port    uint16 // 0 unless the service translates it
+	port    uint16 // 0 unless the service translates the port
 	service uint32
 	flags   uint16 // bpf.BackendKeeps and bpf.BackendTakes
 }
@@ -94,8 +94,8 @@ func (p *planner) planServices(s steering.Steering, have tables, want *tables) (
 	return numbers, nil
 }
 
-// addHost lets the programs look up a backend by its address. If a host has backends on several ports, it prefers one
-// that takes new flows.
+// addHost lets the programs look up a backend by its address. If a host has backends on several ports, a backend that
+// takes new flows is preferred.
 func (t *tables) addHost(b backend, number uint32) {
 	host := bpf.Host{Address: b.address, Service: b.service}
 	if t.backends[t.hosts[host]].flags&bpf.BackendTakes == 0 {
@@ -125,7 +125,7 @@ func numbersOf(have tables) map[steering.VIP]uint32 {
 	return numbers
 }
 
-// inverseBackends returns the number of each backend, without its flags.
+// inverseBackends maps each backend to its number. The keys omit the backends' flags.
 func inverseBackends(have map[uint32]backend) map[backend]uint32 {
 	index := make(map[backend]uint32, len(have))
 	for n, b := range have {
@@ -180,7 +180,7 @@ func backendShares(s steering.SteeredService) []share {
 
 // ringEntries returns the lower 32 bits of each ring entry (struct place in bpf/service.h). Bits 0 to 15 are the
 // backend for new flows, and bits 16 to 31 are the entry's previous backend. The previous backend is only a search's
-// first guess, so it may be wrong or no longer exist.
+// first guess, so that backend may be wrong or may no longer exist.
 func ringEntries(have []uint64, places []int16, numbers []uint32) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {

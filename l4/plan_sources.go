@@ -12,8 +12,8 @@ func compareSources(a, b bpf.SourceKey) int {
 	return cmp.Or(a.Address.Compare(b.Address), cmp.Compare(a.Bits, b.Bits))
 }
 
-// planSources writes the properties of source prefixes. A prefix that is listed twice gets
-// the properties of both.
+// planSources writes the properties of source prefixes. A prefix that is listed twice gets the properties of both
+// entries.
 func planSources(all []steering.SteeredSource, want *tables) {
 	anyIPv4 := sourceKey(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
 	for _, s := range all {

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// protectSockets attaches bpf/protect_socket.c to the sockets of the protected listeners whose packets
-// XDP does not check, and removes it from all others.
+// protectSockets attaches bpf/protect_socket.c to the sockets of the protected listeners whose packets XDP does not
+// check. It removes that program from all other sockets.
 func (d *Datapath) protectSockets() error {
 	hasXDP := slices.ContainsFunc(d.report.Interfaces, func(i InterfaceReport) bool { return i.Mode != lb.FastpathOff })
 	for _, b := range d.steering.Binds {

@@ -12,12 +12,12 @@ import (
 // noQUICNode is a node number that never occurs in a connection ID.
 const noQUICNode = 1 << 32
 
-// planQUIC gives the programs the key for decoding connection IDs, and maps each node number to its peer. It must run
-// after planRows, which numbers the peers. If two members have the same node number, their connections' packets are
+// planQUIC gives the programs the key for decoding connection IDs, and maps each node number to its peer. planQUIC must
+// run after planRows, which numbers the peers. If two members have the same node number, their connections' packets are
 // steered by row instead.
 func (p *planner) planQUIC(s steering.Steering, have tables, want *tables) {
 	if len(s.QUIC) == 0 {
-		want.quic = have.quic // the programs use it until the last port is removed
+		want.quic = have.quic // the programs use the key until the last port is removed
 		return
 	}
 	self := quicid.Node(s.QUICSecret, s.Self)
@@ -66,7 +66,7 @@ const unprobedQUIC = 1350 + 8 + 40
 // smallest MTU of the routes to peers, or 0 if none is known.
 //
 // Clients do not expect the limit to fall during a connection. So the first node of a cluster applies the limit even
-// before a peer joins, and the temporary MTUs that routers report do not change it.
+// before a peer joins, and the temporary MTUs that routers report do not change the limit.
 func (d *Datapath) limitQUIC(mtu int) {
 	if len(d.steering.QUIC) == 0 {
 		return

@@ -12,9 +12,9 @@ import (
 	"github.com/cirque-lb/lb/internal/netdev"
 )
 
-// Network managers remove routes, reset sysctls and create interfaces again. So the Datapath compares
-// the state of the kernel with the desired one after each netlink event, and periodically, because
-// most sysctls cause no event.
+// Network managers remove routes, reset sysctls and re-create interfaces. So the Datapath compares the kernel's state
+// with the desired state after each netlink event. It also compares them periodically, because most sysctls cause no
+// event.
 
 const (
 	reconcileEvery = 5 * time.Second
@@ -109,8 +109,8 @@ func (d *Datapath) reconcile() (repaired bool) {
 	return repaired
 }
 
-// reconcileAttachments follows interfaces that appear, disappear, or are created again under the
-// same name: a bond, a VLAN, a reloaded driver.
+// reconcileAttachments follows interfaces that appear, disappear, or are re-created under the same name, as happens
+// with a bond, a VLAN or a reloaded driver.
 func (d *Datapath) reconcileAttachments() {
 	if d.attach == nil || d.migration != nil || d.options.Backend {
 		return
@@ -164,7 +164,7 @@ func (d *Datapath) reconcileHost() {
 	}
 }
 
-// refreshOrRetryNextHops refreshes the next hops, and lets runRefresh repeat that soon if one is missing.
+// refreshOrRetryNextHops refreshes the next hops. If a next hop is missing, it asks runRefresh to refresh again soon.
 func (d *Datapath) refreshOrRetryNextHops() {
 	if !d.refreshNextHops() {
 		select {

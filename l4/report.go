@@ -35,7 +35,7 @@ type SocketReport struct {
 	Why     string `json:"why,omitempty"` // reason, if Steered is false
 }
 
-// Mode returns the worst mode of all interfaces; off if there are none.
+// Mode returns the worst mode of all interfaces, or off if there are no interfaces.
 func (r Report) Mode() lb.FastpathMode {
 	if len(r.Interfaces) == 0 {
 		return lb.FastpathOff
@@ -103,8 +103,8 @@ func (d *Datapath) Samples() []stats.Sample {
 	return slices.Concat(samples, packets, d.driverSamples(), d.serviceSamples(), d.natSamples())
 }
 
-// PacketSamples returns the packets by reason and verdict, or nil without the programs. Unlike Samples it reads no table
-// of flows.
+// PacketSamples returns the packet counts by reason and verdict, or nil without the programs. Unlike Samples, it reads
+// no flow table.
 func (d *Datapath) PacketSamples() (samples []stats.Sample) {
 	counters, err := d.Counters()
 	if err != nil || counters == nil {

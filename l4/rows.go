@@ -13,8 +13,8 @@ import (
 const maxChain = 3
 
 // Owners returns, for each row, the index of the member that takes new connections, or -1. It uses weighted rendezvous
-// hashing. When a member leaves, only its own rows move, and it gets exactly those rows back when it returns. The
-// computation uses only integers, so every machine gets the same result.
+// hashing. When a member leaves, only that member's rows move, and the member gets exactly those rows back when it
+// rejoins. The computation uses only integers, so every machine gets the same result.
 func Owners(members []steering.Member) []int16 {
 	keys, log := keysOf(members), logs()
 	owners := make([]int16, steering.Rows)
@@ -121,11 +121,12 @@ type chain [maxChain]int16
 var noChain = chain{-1, -1, -1}
 
 // chains derives every row's chain from epochs, which are ordered newest first. The entries of a chain are indexes into
-// the returned members, which list each name once, as it appears in its newest epoch.
+// the returned list of members. That list holds each member once, as described in the member's newest epoch.
 //
 // Members in gone are never previous owners, because their sockets no longer exist. A host that has rebooted since it
-// owned a row comes last in the chain. It can only have connections in that row if they were sent by nodes that had not
-// yet heard of the reboot. If a row has more previous owners than fit, the type precedence decides which stay.
+// owned a row comes last in the chain. Such a host can have connections in that row only if they were sent by nodes
+// that had not yet heard of the reboot. If a row has more previous owners than fit, the type precedence decides which
+// owners stay.
 func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) []int16) ([]steering.Member, []chain) {
 	members, present, rebooted := membersOf(epochs, gone)
 	rows := make([]chain, steering.Rows)
@@ -187,7 +188,7 @@ func addOwners(rows []chain, owners, index []int16, full func(c *chain, row int,
 	}
 }
 
-// add appends a previous owner, unless the chain has it. It returns false if there is no room.
+// add appends a previous owner, unless the chain already holds that owner. It returns false if there is no room.
 func (c *chain) add(owner int16) bool {
 	for i, o := range c {
 		if o == owner {
@@ -203,10 +204,10 @@ func (c *chain) add(owner int16) bool {
 
 // precedence decides which previous owners stay in a full chain.
 //
-// A member of the current epoch can do without its entry, because it can announce its connections as pinned flows. A
-// node that was removed but is not gone has lost its supervisor and cannot announce anything, so that node takes
-// precedence. Among several such nodes, the winner of the rendezvous hash stays. It owned the row while they were all
-// members, whereas the others owned the row only briefly between two removals.
+// A member of the current epoch can do without its entry, because the member can announce its connections as pinned
+// flows. A node that was removed but is not gone has lost its supervisor and cannot announce anything, so that node
+// takes precedence. Among several such nodes, the winner of the rendezvous hash stays. The winner owned the row while
+// all these nodes were members, whereas the others owned the row only briefly between two removals.
 //
 // The decision depends on the epochs alone, so the nodes agree without clocks.
 type precedence struct {
@@ -215,7 +216,7 @@ type precedence struct {
 	listed  int16 // members[:listed] belong to the current epoch
 }
 
-// preempt replaces the last owner in the chain with an older owner, if the older one takes precedence. The newest
+// preempt replaces the last owner in the chain with an older owner, if the older owner takes precedence. The newest
 // previous owner always stays, because it may not have published its pinned flows yet.
 func (p precedence) preempt(c *chain, row int, older int16) {
 	if p.precedes(older, c[2], row) {

@@ -26,13 +26,13 @@ type sandbox struct {
 	live *kernel
 }
 
-// sandboxMaps are the maps that the programs write, and tableVIPs, which Explain changes.
+// sandboxMaps are the maps that the programs write, plus tableVIPs because Explain changes that map.
 var sandboxMaps = []string{
 	"counters", "traffic", "handshakes", "senders", "flows", tableRings, "parts", "accounts", "allowance", "icmp_sent", "view_mismatch",
 	"path_mtus", "beacons", "scratch", "message", "nat_key", "sample", "drops_sampled", "filter", "drops", "captures", tableVIPs,
 }
 
-// openSandbox loads steer_packet and steer_socket, leaving out either if the node does not run it.
+// openSandbox loads steer_packet and steer_socket, but skips a program that the node does not run.
 func openSandbox(live *kernel) (*sandbox, error) {
 	spec, err := ownSpec()
 	if err != nil {
@@ -134,7 +134,7 @@ func (s *sandbox) run(t steering.Tuple, flags byte) (o runResult, err error) {
 
 const ethernetHeader = 14 // bytes
 
-// frameOf returns a packet of a flow. A datagram begins as the first one of a QUIC connection does.
+// frameOf returns a packet of a flow. A UDP payload begins like the first datagram of a QUIC connection.
 func frameOf(t steering.Tuple, flags byte) []byte {
 	transport := []byte{12: 5 << 4, 13: flags, 19: 0}
 	if t.Protocol == lb.UDP {
@@ -192,7 +192,7 @@ func copyArray(to, from *ebpf.Map) error {
 	return errors.Join(err, source.unmap(), target.unmap())
 }
 
-// receiver returns the backend of a service that has got a packet since the last call, or the zero value.
+// receiver returns the service's backend that has received a packet since the last call, or the zero value.
 func (s *sandbox) receiver(backends map[uint32]backend, service uint32) (backend, error) {
 	for n, b := range backends {
 		if b.service != service {

@@ -18,7 +18,7 @@ import (
 )
 
 // The BPF programs search the backends for a TCP connection without help from user space (bpf/search.h). User space
-// only finds out which backends answer queries (agent_probes.go), and lists them for each service.
+// only finds out which backends answer queries (agent_probes.go), and lists these backends for each service.
 
 // searches is the user-space state that supports searches. Datapath.mu guards it.
 type searches struct {
@@ -190,8 +190,8 @@ func (k *kernel) removeOrders(keep map[uint32]netip.AddrPort) error {
 }
 
 // searchInterfaces returns the names of the Ethernet interfaces that lead to the backends that searches query. An
-// interface stays in the list as long as the node has such a service, because attaching XDP may take its link down and
-// so remove its routes.
+// interface stays in the list as long as the node has a service that searches, because attaching XDP may take the
+// interface's link down and so remove its routes.
 func (d *Datapath) searchInterfaces() (names []string) {
 	vips := searchingServices(d.applied)
 	if len(vips) == 0 || d.searches.links == nil {
@@ -211,7 +211,7 @@ func (d *Datapath) searchInterfaces() (names []string) {
 	return names
 }
 
-// silentNotes names a backend of each service that gets new connections, although it answers no queries.
+// silentNotes names, for each service, a backend that gets new connections although it answers no queries.
 func (d *Datapath) silentNotes() (notes []string) {
 	for _, s := range d.steering.Services {
 		for _, b := range s.Backends {

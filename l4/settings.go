@@ -14,8 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// settings manages one kind of host setting, such as sysctls. It changes them, and restores them when they are no
-// longer needed. The original values are saved in a file, so that a later process can restore them.
+// settings manages one kind of host setting, such as sysctls. It changes the values, and restores the original values
+// when the changes are no longer needed. The original values are saved in a file, so that a later process can restore
+// them.
 type settings struct {
 	file   string // if "", the original values are not restored
 	get    func(key string) (string, error)
@@ -26,7 +27,7 @@ type settings struct {
 // A change is a setting that apply has written.
 type change struct {
 	key, from, to string
-	again         bool // the last apply wanted it as well, so other software has changed it
+	again         bool // the last apply also wanted this setting, so other software has changed it since
 }
 
 func fileIn(runDir, name string) string {
@@ -36,8 +37,8 @@ func fileIn(runDir, name string) string {
 	return filepath.Join(runDir, name)
 }
 
-// apply takes the acceptable values for each key. If a key has none of them, apply sets it to the first. Keys that were
-// changed earlier and are no longer in want get their original values back.
+// apply takes the acceptable values for each key. If a key's current value is not acceptable, apply writes the first
+// acceptable value. Keys that were changed earlier and are no longer in want get their original values back.
 func (s *settings) apply(want map[string][]string) (changes []change, err error) {
 	before, err := s.load()
 	errs := []error{err}

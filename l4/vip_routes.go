@@ -41,8 +41,8 @@ func newVIPRoutes(h *netdev.Host, o Options) (*vipRoutes, error) {
 	return &vipRoutes{network: network, lo: lo.Attrs().Index, metric: routeMetric(cmp.Or(o.RunDir, o.Pins)), assigns: o.Backend}, nil
 }
 
-// routeMetric derives the metric from the run directory. So each daemon on a host has its
-// own metric, and keeps it after a restart.
+// routeMetric derives the metric from the run directory. So each daemon on a host has its own metric, and keeps that
+// metric after a restart.
 func routeMetric(owner string) int {
 	h := fnv.New32a()
 	h.Write([]byte(owner))
@@ -208,7 +208,7 @@ func (d *Datapath) reconcileRoutes() error {
 	return err
 }
 
-// Local reports whether an interface other than lo owns the address, so that it is no VIP.
+// Local reports whether an interface other than lo owns the address, in which case the address is not a VIP.
 // Unspecified and loopback addresses are local as well.
 func Local(a netip.Addr) (bool, error) {
 	a = a.Unmap()

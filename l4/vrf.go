@@ -48,8 +48,8 @@ func (d *Datapath) hiddenByVRF(l netlink.Link) string {
 }
 
 // vrfProblems reports the interfaces whose clients get no replies, because this process's sockets use another VRF's
-// routes. The sysctl tcp_l3mdev_accept would fix that by binding each connection to its client's VRF. lbd does not set
-// it, because it would also expose every other server on the host to that VRF.
+// routes. The sysctl tcp_l3mdev_accept would fix this problem by binding each connection to its client's VRF. lbd does
+// not set that sysctl, because doing so would also expose every other server on the host to that VRF.
 func (d *Datapath) vrfProblems() (problems []string) {
 	for _, l := range d.clientInterfaces() {
 		vrf := d.host.VRF(l)
