@@ -1,5 +1,6 @@
-// Package l7 lets a program add its own logic to the proxy, such as a check of tokens or a choice of backend. That logic is
-// a [Filter]: a struct with one function for each phase of a request that it needs. This one rejects unknown API keys:
+// Package l7 lets a program add its own logic to the proxy, such as a check of tokens or a choice of backend. That
+// logic is a [Filter]: a struct with one function for each request phase that the filter needs. The following filter
+// rejects unknown API keys:
 //
 //	guard := l7.Filter{Request: func(s *l7.Session) (*l7.Response, error) {
 //		if !known[s.Request.Header.Get("x-api-key")] {

@@ -21,8 +21,8 @@ func (s Source) String() string {
 	return [...]string{"proxy", "client", "upstream"}[min(s, FromUpstream)]
 }
 
-// Error says why a client did not get a complete response from a backend. A filter returns one from a phase to choose
-// the status and reason itself. Any other error from a filter becomes a 500.
+// Error says why a client did not get a complete response from a backend. To choose the status and reason itself, a
+// filter returns an Error from a phase. Any other error from a filter becomes a 500.
 type Error struct {
 	// Status is the response status; 0 means 500. If the response has already begun, Status is ignored and the response
 	// is aborted.
@@ -31,16 +31,17 @@ type Error struct {
 	Reason lb.Reason // for the log line and the metrics
 	Sent   bool      // the backend may have received a part of the request
 	Err    error     // for the log line; may be nil
-	// RetryAfter sets the Retry-After header of a 429 or 503. It is rounded up to whole seconds, and is at least 1 s.
+	// RetryAfter sets the Retry-After header of a 429 or 503. The value is rounded up to whole seconds, and is at least
+	// 1 s.
 	RetryAfter time.Duration
 	// Header holds additional response fields, such as WWW-Authenticate.
 	Header Header
 
-	// Failure says how an attempt failed. The proxy sets it.
+	// Failure says how an attempt failed. The proxy sets this field.
 	Failure Failure
 }
 
-// Failure says how an attempt failed. It decides whether a retry is safe.
+// Failure says how an attempt failed, which decides whether a retry is safe.
 type Failure uint8
 
 // The kinds of failures.

@@ -20,16 +20,16 @@ func (s *Session) TLS() *tls.ConnectionState {
 	return s.proxy.TLS()
 }
 
-// Result holds the access log's fields that a Session lacks. It stays valid after the request.
+// Result holds the access log's fields that a Session lacks. A Result stays valid after the request.
 type Result struct {
 	Status    int           // the status that the client got, or 0 if it got none
 	Reason    lb.Reason     // "" if a backend or the route sent a complete response
-	Backend   string        // address used by the last attempt, even if the cache made it; "" without an attempt
+	Backend   string        // address used by the last attempt, even an attempt by the cache; "" without an attempt
 	Attempts  int           // number of attempts, including those that the cache made
 	BytesIn   int64         // size of the request body
 	BytesOut  int64         // size of the response body
 	Duration  time.Duration // from the request's head until now
-	Connect   time.Duration // time to open the last attempt's connection; 0 if it opened none
+	Connect   time.Duration // time to open the last attempt's connection; 0 if the attempt opened no connection
 	FirstByte time.Duration // from sending the request head to receiving the response head; 0 without a response
 	Cache     string        // hit, stale, refreshed, miss, joined or pass; "" if no cache saw the request
 }

@@ -14,8 +14,8 @@ import (
 // Phases run on the event loop and must not block unless Blocking is set. One Filter serves
 // many requests at once, on several threads. Keep the state of a single request in a Local.
 //
-// If a phase returns an error, the request ends; see Error. A panic ends it with a 500. If a phase changes the path to
-// one for which IsResolved is false, the request ends with a 400.
+// If a phase returns an error, the request ends; see Error. A panic ends the request with a 500. If a phase sets a path
+// for which IsResolved is false, the request ends with a 400.
 type Filter struct {
 	// Name appears in logs and metrics. It defaults to the name in the configuration file or, in a config.Config, to
 	// the name of one of the filter's functions.
@@ -26,32 +26,33 @@ type Filter struct {
 	// get a 503.
 	Blocking bool
 
-	// MaxBlocking gives the filter its own limit on phases in progress, instead of the shared 256. Raise it for a
-	// filter that holds requests back, for example until a backend has started. Each waiting phase costs a goroutine.
-	// Wait in Request, which runs once, not in Pick. The limit applies separately to each route that uses the filter.
+	// MaxBlocking gives the filter its own limit on phases in progress, instead of the shared limit of 256. Raise the
+	// limit for a filter that holds requests back, for example until a backend has started. Each waiting phase costs a
+	// goroutine. Do the waiting in Request rather than in Pick, because Request runs only once. The limit applies
+	// separately to each route that uses the filter.
 	MaxBlocking int
 
 	// Borrows avoids copying each message head. The strings of a request and its response then point into memory that
 	// the next request overwrites. So the filter must call strings.Clone on any string that it keeps, such as a map
-	// key. It must also return a new Response each time, because other filters change it.
+	// key. The filter must also return a new Response each time, because other filters change that Response.
 	Borrows bool
 
-	// Inline reports whether the Request phase of a Blocking filter can run on the loop for
-	// this request, because it will not block.
+	// Inline reports whether a Blocking filter's Request phase will not block for this request, and so can run on the
+	// loop.
 	Inline func(*Session) bool
 
-	// Identity lists request headers that backends trust because this filter sets them, such as one with the user's
-	// name. So that clients cannot forge them, the proxy removes them from client headers and trailers before routing,
+	// Identity lists request headers that backends trust because this filter sets them, such as a header with the
+	// user's name. To prevent forgery, the proxy removes these fields from client headers and trailers before routing,
 	// on all listeners and routes.
 	//
 	// Headers that clients legitimately send, such as Authorization and Cookie, are an exception. The proxy removes
-	// them only from requests on this filter's route, and from other requests to the same backends.
+	// such headers only from requests on this filter's route, and from other requests to the same backends.
 	// docs/guides/headers.md lists these headers.
 	Identity []string
 
-	// Cacheable allows the filter to come after `cache`, where it runs only when the cache fetches a response. Set it
-	// if the Request, Pick and Upstream phases depend only on the URL and on the other parts of the cache key. These
-	// phases then get a new Session, without the Locals of earlier filters.
+	// Cacheable allows the filter to come after `cache`, where the filter runs only when the cache fetches a response.
+	// Set Cacheable if the Request, Pick and Upstream phases depend only on the URL and on the other parts of the cache
+	// key. These phases then get a new Session, without the Locals of earlier filters.
 	//
 	// Without Cacheable, the proxy assumes that these phases control access. It rejects a configuration that puts the
 	// filter after `cache`, because clients would get stored responses without passing the filter.
@@ -75,43 +76,43 @@ type Filter struct {
 	// such a path only through a route that has the filters of both routes. Any further filter on that route must set
 	// AddsNoRights.
 	AddsNoRights bool
-	// ReadOnly declares that the filter changes neither the requests nor the responses that pass it.
-	// The proxy then does not check their headers again.
+	// ReadOnly declares that the filter changes neither the requests nor the responses that pass through it. The proxy
+	// then does not check these messages' headers again.
 	ReadOnly bool
 
-	// Start does whatever must succeed before the filter gets a request, such as loading a list. Each worker calls it
-	// once for each filter that it builds: when the worker starts, and when the configuration changes, even if the
-	// change is abandoned later. The validate command never calls it. An error or a panic fails the start, upgrade or
-	// reload with that message, and the previous workers or configuration keep serving.
+	// Start does whatever must succeed before the filter gets a request, such as loading a list. Each worker calls
+	// Start once for each filter that the worker builds. It builds filters when it starts, and when the configuration
+	// changes, even if the change is abandoned later. The validate command never calls Start. An error or a panic fails
+	// the start, upgrade or reload with that message, and the previous workers or configuration keep serving.
 	//
 	// A worker calls the Start functions one after the other, with a shared time limit of 30 s. The context ends only
-	// if that limit is exceeded or one of them fails, so a long-lived client may keep using it.
+	// if that limit is exceeded or a Start function fails, so a long-lived client may keep using the context.
 	Start func(context.Context) error
 
-	// Run does background work, such as refreshing a list. Each worker calls it on a goroutine when it commits the
-	// configuration, and never during validation. Requests do not wait for it. It continues across reloads that keep
-	// the filter; see Builder.
+	// Run does background work, such as refreshing a list. Each worker calls Run on a goroutine when the worker commits
+	// the configuration, and never during validation. Requests do not wait for Run. Run continues across reloads that
+	// keep the filter; see Builder.
 	//
-	// Its context ends once the filter has been replaced and its last request has ended, or when the worker exits. An
-	// exiting worker waits 1 s for Run to return. If Run returns an error or panics, the proxy logs that and calls it
-	// again after 1 s, doubling the delay each time up to 1 min. Panics in goroutines that Run starts are not
-	// recovered.
+	// The context ends once the filter has been replaced and the filter's last request has ended, or when the worker
+	// exits. An exiting worker waits 1 s for Run to return. If Run returns an error or panics, the proxy logs the
+	// failure and calls Run again after 1 s, doubling the delay each time up to 1 min. Panics in goroutines that Run
+	// starts are not recovered.
 	Run func(context.Context) error
 
-	// Gauges reports the filter's current values, such as the length of a list, by calling set once for each. They
-	// appear as lbd_filter_state with the labels name and pid. The proxy does not sum them across workers, because only
-	// you know whether a sum makes sense. Within one worker, values with the same name are summed. Names and values
-	// have the same limits as in Session.Observe.
+	// Gauges reports the filter's current values, such as the length of a list, by calling set once for each value. The
+	// values appear as lbd_filter_state with the labels name and pid. The proxy does not sum them across workers,
+	// because only you know whether a sum makes sense. Within one worker, values with the same name are summed. Names
+	// and values have the same limits as in Session.Observe.
 	//
 	// Gauges runs off the loop whenever a worker reports its metrics. It may run concurrently with itself and with all
 	// other functions, and must not block.
 	Gauges func(set func(name string, v float64))
 
-	// Connect accepts or rejects each new connection to a listener that has the filter. It does not run on a route, and
-	// it is the only phase that runs on tcp and tls listeners. It runs after the PROXY header and before the TLS
-	// handshake (with QUIC, after the handshake). An error or a panic resets the connection; return an Error to choose
-	// the reason in the log. Connect runs on the loop, even in a Blocking filter. A reload does not repeat it for open
-	// connections.
+	// Connect accepts or rejects each new connection to a listener that has the filter. Connect does not run for a
+	// filter on a route, and is the only phase that runs on tcp and tls listeners. It runs after the PROXY header and
+	// before the TLS handshake (with QUIC, after the handshake). An error or a panic resets the connection; return an
+	// Error to choose the reason in the log. Connect runs on the loop, even in a Blocking filter. A reload does not run
+	// Connect again for open connections.
 	Connect func(*Conn) error
 
 	// Certificate acts as tls.Config.GetCertificate for a listener that has the filter. Such a listener needs no
@@ -123,8 +124,8 @@ type Filter struct {
 
 	// MaxBody limits the request body, in bytes; 0 means no limit. A larger Content-Length gets a 413 before ReadBody
 	// and Request. A body of unknown length gets the 413 as soon as it exceeds the limit, and the backend never
-	// receives its end. Neither MaxBody nor ReadBody applies to tunnels, or to gRPC calls to pools with protocol grpc,
-	// because these may be endless.
+	// receives the end of that body. Neither MaxBody nor ReadBody applies to tunnels, or to gRPC calls to pools with
+	// protocol grpc, because tunnels and gRPC calls may be endless.
 	MaxBody int64
 
 	// ReadBody delays the filter's Request phase until this many bytes of the body, or the whole body, have arrived;
@@ -132,12 +133,12 @@ type Filter struct {
 	// Retries can resend the buffered bytes. A client gets a 503 if the bytes exceed its share of limits.memory, and a
 	// 408 if it sends too slowly.
 	//
-	// For a gRPC stream to an http2 pool, the proxy waits only if the filter has a Request phase, not if it merely
-	// buffers.
+	// For a gRPC stream to an http2 pool, the proxy waits only if the filter has a Request phase, not if the filter
+	// merely buffers.
 	ReadBody int64
 
-	// Request runs once, after the request head has arrived. If it returns a response, the client gets that, and the
-	// request reaches no backend.
+	// Request runs once, after the request head has arrived. If Request returns a response, the client gets that
+	// response, and the request reaches no backend.
 	Request func(*Session) (*Response, error)
 
 	// RequestBody receives the body in chunks. For each chunk, it returns the bytes that the backend gets instead. The
@@ -150,27 +151,28 @@ type Filter struct {
 	// filter or the pool's balancer selects the backend. A handler and a folder count as the last filter of their route, so
 	// a Pick on a listener must return nil for their requests.
 	//
-	// The proxy never substitutes another backend for the one that Pick returns. If that backend has just been drained
-	// or removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.
+	// The proxy never substitutes another backend for Pick's choice. If the chosen backend has just been drained or
+	// removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.
 	Pick func(*Session) (*Backend, error)
 
 	// Upstream edits the head that the backend of an attempt gets. Hop-by-hop fields are
 	// removed already, and the proxy's own fields are set.
 	Upstream func(*Session, *Request) error
 
-	// Retry runs after a failed attempt if a retry is possible, and can prevent it.
+	// Retry runs after a failed attempt if a retry is possible, and can prevent that retry.
 	Retry func(*Session, error) bool
 
-	// RetryStatus sees each backend response with a status of 400 or above, unless retry.status already retries it. If
-	// it returns true, the proxy discards the response and makes another attempt, at another backend if there is one.
-	// This happens for any method: the filter vouches that the backend has not executed the request. The client still
-	// gets the response if retry.attempts or retry.budget is used up, or if the request body is longer than both 64 KiB
-	// and ReadBody. RetryStatus runs on the loop, even in a Blocking filter, and must not keep the response.
+	// RetryStatus sees each backend response with a status of 400 or above, unless retry.status already lists that
+	// status. If RetryStatus returns true, the proxy discards the response and makes another attempt, at another
+	// backend if one is available. The retry happens for any method, because the filter vouches that the backend has
+	// not executed the request. The client still gets the response if retry.attempts or retry.budget is used up, or if
+	// the request body is longer than both 64 KiB and ReadBody. RetryStatus runs on the loop, even in a Blocking
+	// filter, and must not keep the response.
 	RetryStatus func(*Session, *Response) bool
 
-	// Response runs once, when the response head has been received or generated, and can edit it. It also runs for a
-	// 101, but no body phase sees the tunnel's bytes. Returning an error for a 101, or changing its status, closes the
-	// backend connection.
+	// Response runs once, when the response head has been received or generated, and can edit the head. Response also
+	// runs for a 101, but no body phase sees the tunnel's bytes. Returning an error for a 101, or changing its status,
+	// closes the backend connection.
 	Response func(*Session, *Response) error
 
 	// ResponseBody is like RequestBody, for the response.
@@ -184,10 +186,10 @@ type Filter struct {
 	// request that the new worker's filter continues; see Movable.
 	Log func(*Session, error)
 
-	// Movable reports whether, in an upgrade, the same filter in another worker can continue this request. That is the
-	// case if the remaining phases need no Local, nor anything else that the Request and body phases have stored. If
-	// the response has not begun, the new worker repeats the Upstream phase, which must not block, and discards its
-	// result.
+	// Movable reports whether, in an upgrade, the same filter in another worker can continue this request. The other
+	// filter can do so if the remaining phases need no Local, nor anything else that the Request and body phases have
+	// stored. If the response has not begun, the new worker repeats the Upstream phase and discards the result. That
+	// phase must not block.
 	//
 	// If Movable is nil and the filter has phases other than Request and Log, a request moves only after the client has
 	// received the response head. A request never moves while a filter is reading a body. Movable runs on the loop, at
@@ -206,7 +208,8 @@ func Always(*Session) bool { return true }
 // Conn describes a new client connection to a Connect phase.
 type Conn struct {
 	// Client is the peer's address, or the source address from the PROXY header. It is invalid on a Unix socket. Unlike
-	// Session.Client, it can be a trusted proxy, because no request header has named the real client yet.
+	// Session.Client, this field can hold a trusted proxy's address, because no request header has named the real
+	// client yet.
 	Client   netip.AddrPort
 	Local    netip.AddrPort // address to which the client connected
 	Listener string         // the listener's name
@@ -215,13 +218,13 @@ type Conn struct {
 	HasRequests bool
 }
 
-// Builder builds a filter that a configuration file names, and returns an error if its settings are wrong. A program
-// whose configuration is in Go needs none.
+// Builder builds a filter that a configuration file names, and returns an error if the filter's settings are wrong. A
+// program whose configuration is in Go needs no Builder.
 //
-// It runs for each route or listener that names the filter, and also when a configuration is validated. So it must
-// neither start goroutines nor open connections: use Filter.Start and Filter.Run for that. A reload keeps the existing
-// filter if all of these are unchanged: its settings, the files that they refer to, and its route's match or its
-// listener's name.
+// A Builder runs for each route or listener that names the filter, and also when a configuration is validated. So a
+// Builder must neither start goroutines nor open connections: use Filter.Start and Filter.Run for that. A reload keeps
+// the existing filter if all of these are unchanged: the filter's settings, the files that the settings refer to, and
+// the route's match or the listener's name.
 type Builder func(Settings) (Filter, error)
 
 // Settings is the value under a filter's name in a configuration file.
@@ -236,7 +239,8 @@ type Settings interface {
 	//	range:"1..64"   the bounds of a number, or of the length of a list or text
 	//	one:"a|b"       the permitted values
 	Decode(v any) error
-	// Key returns the value of a key, so that an error can point at it. If the key is absent, it returns the receiver.
+	// Key returns the value of a key, so that an error can point at that value. If the key is absent, Key returns the
+	// receiver.
 	Key(name string) Settings
 	// Errorf returns an error with the line and column of the value.
 	Errorf(format string, args ...any) error

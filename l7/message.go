@@ -31,8 +31,8 @@ func (h Header) Lookup(name string) (string, bool) {
 	return "", false
 }
 
-// Values returns the values of all fields with this name. It includes fields that CGI programs cannot distinguish from
-// it, such as x_user for x-user.
+// Values returns the values of all fields with this name. It includes fields whose names look the same to CGI programs,
+// such as x_user for x-user.
 func (h Header) Values(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for i := range h {
@@ -43,7 +43,7 @@ func (h Header) Values(name string) iter.Seq[string] {
 	}
 }
 
-// Clone returns a copy that shares no memory with h. It stays valid after the request.
+// Clone returns a copy that shares no memory with h. The copy stays valid after the request.
 func (h Header) Clone() Header {
 	out := make(Header, len(h))
 	for i, f := range h {
@@ -61,8 +61,8 @@ func (h Header) Has(name string) bool {
 // Add appends a field, and keeps any existing fields with the same name.
 func (h *Header) Add(name, value string) { *h = append(*h, Field{Name: name, Value: value}) }
 
-// Set sets the field with this name, and removes others of the same name. It also removes
-// fields that CGI programs cannot distinguish from it, such as x_user for x-user.
+// Set sets the field with this name, and removes other fields with the same name. It also removes fields whose names
+// look the same to CGI programs, such as x_user for x-user.
 func (h *Header) Set(name, value string) {
 	for i := range *h {
 		if len((*h)[i].Name) == len(name) && httpfield.MatchesCGI((*h)[i].Name, name) {
@@ -77,8 +77,7 @@ func (h *Header) Set(name, value string) {
 	h.Add(name, value)
 }
 
-// Del removes all fields with this name, and those that CGI programs cannot distinguish
-// from it.
+// Del removes all fields with this name, and all fields whose names look the same to CGI programs.
 func (h *Header) Del(name string) { *h = httpfield.Without(*h, name) }
 
 // Version is the HTTP version of a message.
@@ -106,8 +105,8 @@ func (v Version) String() string {
 	return "HTTP/?"
 }
 
-// Request is the head of a request. The proxy reuses it and its Header after the Log phases, so use Header.Clone for a
-// goroutine that runs longer. Individual strings stay valid, unless the filter sets Borrows.
+// Request is the head of a request. The proxy reuses the Request and its Header after the Log phases, so use
+// Header.Clone for a goroutine that runs longer. Individual strings stay valid, unless the filter sets Borrows.
 type Request struct {
 	Method  string
 	Scheme  string // "https" if the connection uses TLS, else "http"
@@ -125,23 +124,23 @@ type Request struct {
 	Local    netip.AddrPort // address to which the client connected
 	Listener string         // the listener's name
 
-	// ServerName is the host name that the client sent in the TLS handshake (SNI), and
-	// Certificate the subject of its verified certificate. Both are "" if there is none.
+	// ServerName is the host name that the client sent in the TLS handshake (SNI). Certificate is the subject of the
+	// client's verified certificate. Each is "" if the client sent none.
 	ServerName  string
 	Certificate string
 
-	// HasCertificate reports whether the client presented a certificate. Certificate cannot tell, because a subject may
-	// be empty.
+	// HasCertificate reports whether the client presented a certificate. The Certificate field does not show this,
+	// because a subject may be empty.
 	HasCertificate bool
 	// Chain holds the client's certificate, followed by its issuers up to one of the listener's CAs. Filters must not
-	// change it.
+	// change the chain.
 	Chain []*x509.Certificate
 	// TLSVersion is the connection's TLS version, such as tls.VersionTLS13, or 0 without TLS.
 	TLSVersion uint16
 }
 
-// HostOrLocal returns Host. For HTTP/1.0 requests without one it returns the address to
-// which the client connected (RFC 9112, section 3.3).
+// HostOrLocal returns Host. For an HTTP/1.0 request without a host, it returns the address to which the client
+// connected (RFC 9112, section 3.3).
 func (r *Request) HostOrLocal() string {
 	if r.Host != "" || !r.Local.IsValid() {
 		return r.Host

@@ -51,15 +51,16 @@ func Resolve(target string) (resolved string, ok bool) {
 	return target, true
 }
 
-// IsResolved reports whether a path begins with a slash, and no backend would find a dot segment, a host or a fragment
-// in it. If a filter sets a path for which this is false, the client gets a 400.
+// IsResolved reports whether a path begins with a slash, and contains nothing that any backend would read as a dot
+// segment, a host or a fragment. If a filter sets a path that is not resolved, the client gets a 400.
 func IsResolved(path string) bool {
 	resolved, ok := Resolve(path)
 	return ok && resolved == path && strings.HasPrefix(path, "/") && !strings.Contains(path, "#")
 }
 
-// Readings returns a target's canonical path, followed by the other canonical paths that some backends would take it
-// for. For example, some read /a;x/b and /a%2Fb as /a/b. It returns an error if the paths total more than 16 KiB.
+// Readings returns a target's canonical path, followed by the other canonical paths that some backends would read from
+// the target. For example, some backends read /a;x/b and /a%2Fb as /a/b. Readings returns an error if the paths total
+// more than 16 KiB.
 func Readings(target string) ([]string, error) {
 	paths := []string{CanonicalPath(target)}
 	path, unambiguous := urlpath.OfTarget(target)
@@ -76,10 +77,9 @@ func Readings(target string) ([]string, error) {
 	return paths, err
 }
 
-// CutPrefix returns the part of a path after a prefix, and whether a route with this
-// prefix matches the path. Path and prefix may have different spellings, such as /%61pi
-// and /api. The rest is unchanged if the path begins exactly with the prefix. Otherwise
-// its escapes are normalized, and its dot segments are resolved.
+// CutPrefix returns the part of a path after a prefix, and whether a route with this prefix matches the path. Path and
+// prefix may have different spellings, such as /%61pi and /api. The rest is unchanged if the path begins exactly with
+// the prefix. Otherwise the escapes in the rest are normalized, and its dot segments are resolved.
 func CutPrefix(path, prefix string) (rest string, ok bool) {
 	prefix = CanonicalPath(prefix)
 	_, unambiguous := urlpath.OfTarget(path)

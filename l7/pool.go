@@ -11,23 +11,24 @@ type Pool struct {
 	Backends []*Backend // all backends, including those that are down; Session.Backends returns the usable ones
 }
 
-// Backend is a server to which the proxy sends requests. Filters must not change one that they got from the proxy, but a
-// Pick phase can return a new one with any address:
+// Backend is a server to which the proxy sends requests. Filters must not change a Backend that they got from the
+// proxy, but a Pick phase can return a new Backend with any address:
 //
 //	return &l7.Backend{Address: "10.0.3.7:443", ServerName: "shop.internal"}, nil
 //
-// Such a backend uses the protocol, TLS settings and connection limits of the route's pool, or the defaults if the
-// route has no pool. Its connections are reused. It has no health check, and appears only in the metrics of its route
-// and pool. A worker remembers up to 32768 such backends, and forgets unused ones first. If the pool lists the same
-// address, draining that backend affects this one too.
+// Such an unlisted backend uses the protocol, TLS settings and connection limits of the route's pool, or the defaults
+// if the route has no pool. Connections to the backend are reused. The backend has no health check, and appears only in
+// the metrics of its route and pool. A worker remembers up to 32768 unlisted backends, and forgets unused ones first.
+// If the pool lists a backend with the same address, draining the listed backend affects the unlisted one too.
 //
 // In an upgrade, requests and WebSockets to an unlisted backend stay in the old worker, which ends them after drain.linger.
 type Backend struct {
 	// Address is IP:PORT, NAME:PORT or unix:PATH. The worker resolves a name off the loop, and caches the result for 10
-	// s. The proxy connects to any address that it is given, so never take one from a client without checking it.
+	// s. The proxy connects to any address that it is given, so never take an address from a client without checking
+	// it.
 	Address string
-	// ServerName turns TLS on, and is the name that the backend's certificate must have. If it is empty, the pool's
-	// settings decide.
+	// ServerName turns TLS on, and is the name that the backend's certificate must have. If ServerName is empty, the
+	// pool's settings decide.
 	ServerName string
 
 	// The proxy sets these fields for the members of a pool.

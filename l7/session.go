@@ -17,9 +17,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/urlpath"
 )
 
-// Session is the state of one request, as its filters see it. Only the running phase may use it. The Session, its
-// Request, its Response and their Header slices are reused after the Log phases. Their strings stay valid, as in any Go
-// program, unless the filter sets Borrows.
+// Session is the state of one request, as the request's filters see it. Only the running phase may use a Session. The
+// Session, its Request, its Response and their Header slices are reused after the Log phases. The strings in these
+// structures stay valid, as in any Go program, unless the filter sets Borrows.
 type Session struct {
 	Request  *Request  // from the client
 	Response *Response // nil until the response's head was received or generated
@@ -58,8 +58,8 @@ type sessionProxy interface {
 	KeepPrivate()
 }
 
-// Context returns the context for a phase of a Blocking filter. It ends when the client closes the connection, or after
-// timeout.request. In a filter that is not Blocking, it never ends.
+// Context returns the context for a phase of a Blocking filter. The context ends when the client closes the connection,
+// or after timeout.request. In a filter that is not Blocking, the context never ends.
 func (s *Session) Context() context.Context {
 	if s.proxy == nil {
 		return context.Background()
@@ -67,9 +67,8 @@ func (s *Session) Context() context.Context {
 	return s.proxy.Context()
 }
 
-// Client returns the address of the client. If the request came through trusted proxies,
-// it is the one that they name in X-Forwarded-For or trusted.header. It is invalid for clients on a Unix
-// socket.
+// Client returns the client's address. If the request came through trusted proxies, the result is the address that
+// these proxies name in X-Forwarded-For or trusted.header. The result is invalid for clients on a Unix socket.
 func (s *Session) Client() netip.Addr {
 	return s.trusted.Client(s.Request.Client.Addr(), s.Request.Header)
 }
@@ -84,7 +83,7 @@ func (s *Session) ClientNetwork() netip.Addr {
 	return s.proxy.ClientNetwork(client)
 }
 
-// Scheme returns the scheme that the client used, http or https. Behind a trusted proxy, it comes from
+// Scheme returns the scheme that the client used, http or https. Behind a trusted proxy, the scheme comes from
 // X-Forwarded-Proto.
 func (s *Session) Scheme() string {
 	if proto, ok := s.Request.Header.Lookup("x-forwarded-proto"); ok && s.Trusted() &&
@@ -94,8 +93,8 @@ func (s *Session) Scheme() string {
 	return s.Request.Scheme
 }
 
-// Host returns the host that selected the route: in lower case, without a final dot, and with the
-// client's port unless that is the default of the scheme.
+// Host returns the host that selected the route, in lower case and without a final dot. The result includes the port
+// that the client sent, unless that is the scheme's default port.
 func (s *Session) Host() string {
 	a, _ := h1.ParseAuthority(s.Request.HostOrLocal())
 	if a.Port == 0 || a.Port == urlpath.DefaultPort(s.Scheme()) {
@@ -129,9 +128,9 @@ func (s *Session) PoolNamed(name string) *Pool {
 	return s.proxy.PoolNamed(name)
 }
 
-// SetTimeout overrides timeout.request for this request. That is how long each attempt waits for the response head
-// before the client gets a 504. timeout.total still applies. Call it in a Request, Pick or Upstream phase; if the route
-// has `cache`, the filter must come after it. It does nothing if d is not positive.
+// SetTimeout overrides timeout.request for this request. That timeout is how long each attempt waits for the response
+// head before the client gets a 504. timeout.total still applies. Call SetTimeout in a Request, Pick or Upstream phase;
+// if the route has `cache`, the filter must come after `cache`. SetTimeout does nothing if d is not positive.
 func (s *Session) SetTimeout(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.SetTimeout(d)
@@ -149,8 +148,8 @@ func (s *Session) Delay(d time.Duration) {
 }
 
 // SetHashKey overrides the key for a pool that balances by hash, so that requests with equal keys get the same backend.
-// Other pools ignore it. Call it in a Request or Pick phase; if the route has `cache`, the filter must come after it.
-// It ignores an empty key, and does not retain the string.
+// Other pools ignore the key. Call SetHashKey in a Request or Pick phase; if the route has `cache`, the filter must
+// come after `cache`. SetHashKey ignores an empty key, and does not retain the string.
 func (s *Session) SetHashKey(key string) {
 	if s.proxy != nil && key != "" {
 		s.proxy.SetHashKey(key)
@@ -158,9 +157,9 @@ func (s *Session) SetHashKey(key string) {
 }
 
 // Backends yields the usable backends of a pool, each with the number of requests and connections that this worker has
-// in progress there. Like the balancer, it omits backends that are down, ejected or drained, and backups that are not
-// needed. It also omits those that this request has already tried, and those to which a connection has just failed. If
-// none is left, a Pick phase should return nil. The result is valid only during the phase.
+// in progress there. Like the balancer, Backends omits backends that are down, ejected or drained, and backups that are
+// not needed. It also omits backends that this request has already tried, or to which a connection has just failed. If
+// no backend is left, a Pick phase should return nil. The result is valid only during the phase.
 func (s *Session) Backends(pool *Pool) iter.Seq2[*Backend, int] {
 	return func(yield func(*Backend, int) bool) {
 		if s.proxy != nil {
@@ -170,7 +169,7 @@ func (s *Session) Backends(pool *Pool) iter.Seq2[*Backend, int] {
 }
 
 // Count counts an event in the metric lbd_filter_events_total. Each pair of names creates a time series, so prefer
-// constant names. The proxy keeps the first 128 bytes of each name. After 4096 distinct pairs, it counts new ones as
+// constant names. The proxy keeps the first 128 bytes of each name. After 4096 distinct pairs, new pairs are counted as
 // event_dropped.
 func (s *Session) Count(filter, event string) {
 	if s.proxy != nil {
@@ -188,10 +187,10 @@ func (s *Session) Observe(name string, v float64) {
 	}
 }
 
-// LogField sets a member of "fields" in the request's line in the JSON access log; an empty text omits it. The proxy
-// copies the first 1 KiB of the text. A request can have up to 16 fields, whose names follow the rules of Observe. A
-// field of the same name in log.fields takes precedence. In a filter after `cache`, LogField has no effect while the
-// cache fetches a response.
+// LogField sets a member of "fields" in the request's line in the JSON access log; an empty text omits the member. The
+// proxy copies the first 1 KiB of the text. A request can have up to 16 fields, whose names follow the rules of
+// Observe. A field of the same name in log.fields takes precedence. In a filter after `cache`, LogField has no effect
+// while the cache fetches a response.
 func (s *Session) LogField(name, text string) {
 	if s.proxy != nil && !s.proxy.LogField(name, text) {
 		s.Count("lbd", "log_field_dropped")
@@ -233,16 +232,16 @@ type localEntry struct {
 	value interface{ Reset() }
 }
 
-// Local stores one value per request for a filter. The zero value is ready for use. Declare it where the filter is
-// built, so that all phases share it.
+// Local stores one value per request for a filter. The zero value is ready for use. Declare a Local where the filter is
+// built, so that all phases share the same Local.
 type Local[T any] struct{ _ byte } // not empty, because the address must be unique
 
 type localValue[T any] struct{ v T }
 
 func (l *localValue[T]) Reset() { var zero T; l.v = zero }
 
-// Of returns the value for the request of s, which is zero at first. The pointer is valid
-// until the Log phases have ended.
+// Of returns a pointer to the value for s's request. The value is zero at first. The pointer is valid until the Log
+// phases have ended.
 func (l *Local[T]) Of(s *Session) *T {
 	for i := range s.locals {
 		if s.locals[i].key == any(l) {
@@ -255,7 +254,7 @@ func (l *Local[T]) Of(s *Session) *T {
 }
 
 // reset prepares a session for another request. It zeroes the values of all Locals and keeps their memory, unless too
-// many have accumulated from different routes.
+// many Locals have accumulated from different routes.
 func (s *Session) reset() {
 	const keep = 16
 	locals, stock := s.locals, s.stock
