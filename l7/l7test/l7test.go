@@ -9,8 +9,8 @@
 //	}
 //
 // The configuration and its files pass the same checks as in the daemon, and each filter's Start must succeed. The
-// proxy overwrites each request's memory when the request ends, which exposes a filter with Borrows that keeps a string
-// without copying it.
+// proxy overwrites each request's memory when the request ends. So the test notices if a filter with Borrows keeps a
+// string without copying it.
 //
 // # Differences from the daemon
 //
@@ -53,9 +53,9 @@ type Proxy struct {
 	running *proxytest.Proxy
 }
 
-// StartConfig runs a proxy with a program's configuration, and reads the files that it refers to. A configuration
-// without listeners gets one named web. The proxy binds free loopback ports instead of the configured addresses. Any
-// error fails the test.
+// StartConfig runs a proxy with a program's configuration, and reads the files that the configuration refers to. A
+// configuration without listeners gets a listener named web. The proxy binds free loopback ports instead of the
+// configured addresses. Any error fails the test.
 func StartConfig(t testing.TB, c *config.Config) *Proxy {
 	t.Helper()
 	if c.Listeners == nil {
@@ -73,14 +73,14 @@ func StartConfig(t testing.TB, c *config.Config) *Proxy {
 	return p
 }
 
-// Start is like StartConfig, but takes the text of a configuration file. The text can name the stock filters and those
-// in filters.
+// Start is like StartConfig, but takes the text of a configuration file. The text can name the stock filters, and the
+// filters in the filters argument.
 func Start(t testing.TB, filters map[string]l7.Builder, text string) *Proxy {
 	t.Helper()
 	return StartWithFiles(t, filters, nil, text)
 }
 
-// StartWithFiles is like Start, but looks up file names in files before it reads them from disk.
+// StartWithFiles is like Start, but looks each file up in the files argument before trying the disk.
 func StartWithFiles(t testing.TB, filters map[string]l7.Builder, files map[string][]byte, text string) *Proxy {
 	t.Helper()
 	p := &Proxy{t: t, filters: filter.With(filters), read: func(name string) ([]byte, error) {
