@@ -7,9 +7,9 @@
 //		nethttp.Handler(mux),
 //	}
 //
-// The code runs on goroutines in a worker process. It may block, and it is confined like any filter: see package l7.
-// Both adapters cost more than a native l7.Filter, so prefer one of those for a small change on a busy route. Panics
-// and misuse are logged with slog.Default.
+// The net/http code runs on goroutines in a worker process. That code may block, and is confined like any filter: see
+// package l7. Both adapters cost more than a native l7.Filter, so prefer a native filter for a small change on a busy
+// route. Panics and misuse are logged with slog.Default.
 //
 // This package is stable.
 package nethttp

@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Handler returns a filter that makes h the backend of its route. Put it last among the filters, and give the route no
-// pool. One value can serve any number of routes.
+// Handler returns a filter that makes h the backend of the filter's route. Put this filter last among the route's
+// filters, and give the route no pool. The same filter can serve any number of routes.
 //
 // A real http.Server in the worker calls h, at most once for each request. So h can read and write at the same time,
 // flush, use trailers, and hijack the connection of a request with an Upgrade field, such as a WebSocket. The context
@@ -31,8 +31,9 @@ import (
 // daemon.Program.Write.
 //
 // The proxy reaches the server over Unix sockets that reject other processes. Each request in progress costs two file
-// descriptors. All handlers in a worker together serve up to 65536 requests at once, and further ones get a 503. A
-// reload does not disturb requests. In an upgrade they stay in the old worker, and must finish before its drain ends.
+// descriptors. All handlers in a worker together serve up to 65536 requests at once, and further requests get a 503. A
+// reload does not disturb requests. In an upgrade, requests stay in the old worker, and must finish before that
+// worker's drain ends.
 func Handler(h http.Handler) l7.Filter {
 	if h == nil {
 		panic("nethttp: nil handler")
@@ -57,7 +58,7 @@ type handlerCall struct {
 	route    string
 	cancel   context.CancelFunc
 	socket   *socket
-	ticket   string // the current attempt's key in tickets; "" until its head is sent
+	ticket   string // the current attempt's key in tickets; "" until the attempt's head is sent
 	panicked atomic.Pointer[l7.Error]
 }
 
@@ -181,13 +182,13 @@ func (c *handlerCall) serve(w http.ResponseWriter, r *http.Request) {
 // for copies.
 func removeUploads(r *http.Request) {
 	if r.MultipartForm != nil {
-		_ = r.MultipartForm.RemoveAll() // the handler may have moved them
+		_ = r.MultipartForm.RemoveAll() // the handler may have moved the files
 	}
 }
 
 // duplexWriter adds Connection: close to a response that begins before the request body has been read. In full duplex,
-// net/http may close such a connection without notice. Without the header, the proxy would reuse it for another
-// client's request.
+// net/http may close such a connection without notice. Without the header, the proxy would reuse the connection for
+// another client's request.
 type duplexWriter struct {
 	http.ResponseWriter
 	body  watchedBody

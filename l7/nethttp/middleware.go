@@ -17,10 +17,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Middleware returns a filter that runs a net/http middleware. It calls wrap once. The handler that wrap receives,
-// called next below, stands for the later filters and the backend or [Handler]. It writes their response, or the
-// proxy's error, and returns when the response has ended. If the client leaves first, next writes the status 499, and
-// the request's context ends.
+// Middleware returns a filter that runs a net/http middleware. Middleware calls wrap once. The handler that wrap
+// receives, called next below, stands for the later filters and the backend or [Handler]. next writes the backend's
+// response, or the proxy's error, and returns when the response has ended. If the client leaves first, next writes the
+// status 499, and the request's context ends.
 //
 // A middleware can:
 //
@@ -36,15 +36,15 @@ import (
 //     responses and no bytes of an upgraded connection; these pass it unchanged.
 //
 // A middleware cannot hold the status back until it has seen the body, as http.TimeoutHandler and most gzip libraries
-// do; use the route's timeout and the compress filter instead. Nor can it call next twice, return before next does,
-// write after next without having wrapped the writer, or hijack the connection. Each of these is logged with its fix,
-// and the client gets a 500, or an aborted response if one is in progress. A middleware that wraps a handler directly,
-// as in Handler(wrap(h)), has no such limits.
+// do; use the route's timeout and the compress filter instead. Nor can a middleware call next twice, return before next
+// does, write after next without having wrapped the writer, or hijack the connection. Each of these mistakes is logged
+// with its fix, and the client gets a 500. If the response has already begun, it is aborted instead. A middleware that
+// wraps a handler directly, as in Handler(wrap(h)), has no such limits.
 //
-// The proxy cannot know what a middleware checks, so the filter sets Authorizes and Authenticates. It must therefore
-// come before `cache`, which then shares only responses that are marked as public. Clear both fields for a middleware
-// that admits everybody, such as a tracer. If it passes the user's name in a header, add that header to Identity, so
-// that no client can forge it.
+// The proxy cannot know what a middleware checks, so the filter sets Authorizes and Authenticates. The filter must
+// therefore come before `cache`, and the cache then shares only responses that are marked as public. Clear both fields
+// for a middleware that admits everybody, such as a tracer. If the middleware passes the user's name in a header, add
+// that header to Identity, so that no client can forge it.
 //
 // Each request costs a goroutine until it ends. In each worker, up to 65536 requests can block in one middleware; see
 // MaxBlocking.
@@ -59,7 +59,7 @@ func Middleware(wrap func(http.Handler) http.Handler) l7.Filter {
 
 // middleware implements the phases of a Middleware. The Request phase starts the middleware on a goroutine, and waits
 // until the middleware returns or calls next. The function next only hands its arguments to the phases and then sleeps.
-// The later phases read the body and write the response in its place, and the last phase lets next return.
+// The later phases read the body and write the response on behalf of next, and the last phase lets next return.
 type middleware struct {
 	handler http.Handler
 	calls   l7.Local[*call]
@@ -246,7 +246,7 @@ func (m *middleware) log(s *l7.Session, err error) {
 		c.responded = true
 		c.next.w.WriteHeader(cmp.Or(s.Result().Status, 499))
 	}
-	if err == nil { // the middleware's context must last until it returns
+	if err == nil { // the middleware's context must last until the middleware returns
 		_ = c.finish(s) // a failure is logged, and the response has ended
 	}
 }
@@ -254,7 +254,7 @@ func (m *middleware) log(s *l7.Session, err error) {
 // release lets next return, and ends all reads of the body.
 func (c *call) release() { c.releaseOnce.Do(func() { close(c.released) }) }
 
-// finish lets next return, and waits until the middleware does.
+// finish lets next return, and waits until the middleware has returned.
 func (c *call) finish(s *l7.Session) error {
 	c.release()
 	select {

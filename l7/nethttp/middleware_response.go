@@ -67,15 +67,15 @@ func hasNoBody(status int) bool {
 	return status < 200 || status == http.StatusNoContent || status == http.StatusNotModified
 }
 
-// writeHead adds the fields of a response to those that the middleware has set, as httputil.ReverseProxy does, and writes
-// the status. It returns the fields of the response.
+// writeHead adds a response's fields to the fields that the middleware has set, as httputil.ReverseProxy does, and
+// writes the status. It returns the response's fields.
 func (c *call) writeHead(res *l7.Response, length int64) http.Header {
 	sent, header := toHeader(res.Header), c.next.w.Header()
 	if length >= 0 && !hasNoBody(res.Status) {
 		sent.Set("Content-Length", strconv.FormatInt(length, 10))
 	}
 	for name, values := range sent {
-		if name == "Content-Type" || name == "Content-Length" { // a message has only one
+		if name == "Content-Type" || name == "Content-Length" { // a message may have each of these fields only once
 			delete(header, name)
 		}
 		header[name] = append(slices.Clip(header[name]), values...)
@@ -135,7 +135,8 @@ func (m *middleware) responseBody(s *l7.Session, p []byte, end bool) ([]byte, er
 	return produced, c.err()
 }
 
-// writer is the http.ResponseWriter that a middleware gets. It buffers what is written until a phase takes it.
+// writer is the http.ResponseWriter that a middleware gets. It buffers the middleware's output until a phase takes that
+// output.
 type writer struct {
 	call   *call
 	header http.Header

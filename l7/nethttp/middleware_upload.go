@@ -13,7 +13,7 @@ import (
 )
 
 // upload is the request body that a middleware reads. The proxy pushes chunks, whereas a middleware pulls them, so Read
-// asks the current phase for each one. If the middleware has wrapped the body, a goroutine reads from the wrapper and
+// asks the current phase for each chunk. If the middleware has wrapped the body, a goroutine reads from the wrapper and
 // passes the result to the backend.
 type upload struct {
 	call     *call
@@ -27,8 +27,8 @@ type upload struct {
 
 	// Only the phases use the fields below.
 	hasPrefix bool   // the middleware read from the body before it called next
-	prefix    []byte // the part of those bytes that the RequestBody phase has not seen yet
-	isWhole   bool   // those bytes were the whole body
+	prefix    []byte // the part of that early read that the RequestBody phase has not seen yet
+	isWhole   bool   // the early read covered the whole body
 	waits     bool   // a signal on wanted has not been answered yet
 	ended     bool   // the wrapper has returned io.EOF
 	rejected  bool   // the wrapper has returned another error
@@ -166,8 +166,8 @@ func (m *middleware) requestBody(s *l7.Session, p []byte, end bool) ([]byte, err
 	return produced, nil
 }
 
-// transform feeds a piece to the middleware's body wrapper. It returns what the wrapper produces before it asks for the
-// next piece, or ends.
+// transform feeds a piece to the middleware's body wrapper. It returns what the wrapper produces until the wrapper asks
+// for the next piece, or ends.
 func (u *upload) transform(s *l7.Session, p piece) (produced []byte, err error) {
 	for given := false; !u.ended; {
 		if u.waits {

@@ -66,7 +66,7 @@ func toHeader(fields l7.Header) http.Header {
 	return h
 }
 
-// updateFields makes fields equal to h. Those that are equal already keep their order and spelling.
+// updateFields makes fields equal to h. Fields that are already equal keep their order and spelling.
 func updateFields(fields *l7.Header, h http.Header) {
 	before := toHeader(*fields)
 	var changed []string
@@ -91,7 +91,8 @@ func updateFields(fields *l7.Header, h http.Header) {
 	}
 }
 
-// belongsToProxy reports whether the proxy writes this field itself, in which case an l7.Header must not contain it.
+// belongsToProxy reports whether the proxy writes this field itself, in which case an l7.Header must not contain the
+// field.
 func belongsToProxy(name string) bool {
 	switch http.CanonicalHeaderKey(name) {
 	case "Connection", "Content-Length", "Host", "Keep-Alive", "Proxy-Connection", "Te", "Transfer-Encoding", "Upgrade":

@@ -13,12 +13,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// requestsPerSocket limits the concurrent requests on one socket. It is far below the proxy's default connection limit
-// per backend, and fits a listening socket's backlog. So a request never queues behind long-running ones: if all
-// sockets are full, another is opened.
+// requestsPerSocket limits the concurrent requests on one socket. If all sockets are full, another socket is opened.
+// The limit is far below the proxy's default connection limit per backend, and fits a listening socket's backlog. So a
+// request never queues behind long-running requests.
 const requestsPerSocket = 128
 
-// sockets are shared by all handlers in the process. They are opened on demand, so that validation opens none.
+// sockets are shared by all handlers in the process. The sockets are opened on demand, so that validation opens none.
 var sockets socketSet
 
 type socketSet struct {
