@@ -11,8 +11,8 @@ package setting
 
 import "strconv"
 
-// File is a setting that names a file. The supervisor reads the file for the workers and shares it with the other
-// nodes. The filter is rebuilt when the file changes.
+// File is a setting that names a file. The supervisor reads the file for the workers, and shares the contents with the
+// other nodes. The filter is rebuilt when the file changes.
 type File struct {
 	Name    string
 	Content []byte
