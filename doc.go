@@ -23,8 +23,8 @@
 //		}})
 //	}
 //
-// It needs no configuration file. It balances over the healthy backends, can be controlled with lbctl, and can be
-// upgraded under load. Read on in these packages:
+// This proxy needs no configuration file. It balances over the healthy backends, can be controlled with lbctl, and can
+// be upgraded under load. Read on in these packages:
 //
 //   - daemon runs a program. Its type Program explains which code runs in which process.
 //   - config has the listeners, routes and pools, and the stock filters.

@@ -124,8 +124,7 @@ type ViewMismatch struct {
 	_           [3]uint16
 }
 
-// Allowance is the number of packets of unknown flows that a CPU may still forward
-// in this tick.
+// Allowance counts how many more packets a CPU may forward for unknown flows in the current tick.
 type Allowance struct{ Tick, Left uint64 }
 
 // Flags of Served.
@@ -146,12 +145,12 @@ type Served struct {
 	More     uint16 // further ports after Port
 }
 
-// VIPFragments is the flag of a VIP that accepts fragments. The row of a packet to such a VIP is chosen by its
-// addresses, without the ports.
+// VIPFragments marks a VIP that accepts fragments. For packets to such a VIP, only the IP addresses select the row, not
+// the ports.
 const VIPFragments = 1
 
-// VIP lists the ports of a VIP address. The first Ports entries of Port are in use. Later fragments carry no port, so
-// they are treated as addressed to AnyTCP or AnyUDP, each of which is a served port.
+// VIP lists the ports of a VIP address. The first Ports entries of Port are in use. Fragments after the first carry no
+// port, so they are treated as if they were sent to the served port in AnyTCP or AnyUDP.
 type VIP struct {
 	Ports  uint16
 	Flags  uint16
@@ -216,8 +215,8 @@ type Neighbour struct {
 	Ifindex uint32
 }
 
-// NeighbourReply holds the MAC address with which ARP requests and neighbour solicitations for a Neighbour are
-// answered.
+// NeighbourReply holds the MAC address that this node gives in reply to ARP requests and neighbour solicitations for a
+// Neighbour.
 type NeighbourReply struct {
 	MAC [6]byte
 	_   uint16
@@ -279,7 +278,7 @@ func Load(spec *ebpf.CollectionSpec, options ebpf.CollectionOptions) (o Objects,
 // AddressOf converts an address to the form in the maps.
 func AddressOf(a netip.Addr) Address { return a.As16() }
 
-// Addr converts the address back; mapped ones become IPv4.
+// Addr converts a to a netip.Addr. An IPv4-mapped address becomes a plain IPv4 address.
 func (a Address) Addr() netip.Addr { return netip.AddrFrom16(a).Unmap() }
 
 // Compare orders addresses by their bytes.

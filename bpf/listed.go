@@ -5,13 +5,14 @@ import (
 	"net/netip"
 )
 
-// The layout of the inner map of listed, in entries of ListedWords words; see protect.h.
+// These constants describe the layout of the blocklist array, which is the inner map of the BPF map "listed". Each
+// array entry holds ListedWords words; see protect.h.
 const (
 	ListedWords  = 4
 	listedHeader = 1 << 24 / (64 * ListedWords)
 	listedRanges = listedHeader + 1
 
-	// MaxListed bounds the networks of a list.
+	// MaxListed is the maximum number of networks in a list.
 	MaxListed = 1 << 22
 )
 

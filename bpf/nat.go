@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// natCompiled is nat.c. NATObjects names its parts, so the bindings of bpf2go are not kept.
+// natCompiled is the object code of nat.c. The bindings that bpf2go generates for it are not kept, because NATObjects
+// serves that purpose.
 //
 //go:embed nat_bpfel.o
 var natCompiled []byte
@@ -31,7 +32,7 @@ type NATTuple struct {
 }
 
 // NATEntry is a value in the flow table. An entry for the reply direction uses only Other and Expires. A DNS query is
-// the exception: its reply entry is its only entry, and so holds the state.
+// the exception: it has no other entry than the reply entry, so that entry holds the state.
 type NATEntry struct {
 	Other                     NATTuple // key of the other direction
 	Expires                   uint64   // monotonic ns
@@ -73,20 +74,20 @@ type NATPorts struct {
 	Port  [65536]uint16
 }
 
-// NATObjects are the loaded program of NAT services, and the maps that only it reads.
+// NATObjects holds the loaded NAT program, and the maps that no other program reads.
 type NATObjects struct {
 	Translate *ebpf.Program `ebpf:"translate"`
 	Services  *ebpf.Map     `ebpf:"nat_services"`
 	Ports     *ebpf.Map     `ebpf:"nat_ports"`
 }
 
-// Close releases the objects. An attached program continues.
+// Close releases the objects. A program that is attached keeps running.
 func (o *NATObjects) Close() error {
 	return errors.Join(o.Translate.Close(), o.Services.Close(), o.Ports.Close())
 }
 
-// NATSpec returns the compiled program of NAT services. It must be loaded with the maps of Objects
-// in place of its own maps of the same names.
+// NATSpec returns the compiled NAT program. When loading it, replace each map that also exists in Objects with the map
+// from Objects.
 func NATSpec() (*ebpf.CollectionSpec, error) {
 	return ebpf.LoadCollectionSpecFromReader(bytes.NewReader(natCompiled))
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// reuseportCompiled is reuseport.c. ReuseportObjects names its parts, so the bindings of bpf2go are not kept.
+// reuseportCompiled is the object code of reuseport.c. The bindings that bpf2go generates for it are not kept, because
+// ReuseportObjects serves that purpose.
 //
 //go:embed reuseport_bpfel.o
 var reuseportCompiled []byte
@@ -35,13 +36,13 @@ type QUICKey struct {
 // ServedQUIC is a flag of Served: connection IDs select the node.
 const ServedQUIC = 0x80
 
-// QUICSettings apply to the packets to all ports with ServedQUIC.
+// QUICSettings holds the settings shared by all ports that have the ServedQUIC flag.
 type QUICSettings struct {
 	Key     QUICKey
 	Longest uint64 // longest IP packet that fits into the tunnel to every peer; 0 means no limit
 }
 
-// QUICCopy returns the index and the value in quic_copies for an entry of quic_nodes.
+// QUICCopy returns the index and value under which the quic_copies map caches an entry of the quic_nodes map.
 func QUICCopy(number, peer uint32) (place uint32, value uint64) {
 	const copies = 4096
 	return number % copies, uint64(number)<<32 | uint64(peer)
@@ -54,7 +55,7 @@ type ReuseportObjects struct {
 	QuicSockets *ebpf.Map     `ebpf:"quic_sockets"`
 }
 
-// Close releases the objects. An attached program continues.
+// Close releases the objects. A program that is attached keeps running.
 func (o *ReuseportObjects) Close() error {
 	return errors.Join(o.SteerQuic.Close(), o.QuicBind.Close(), o.QuicSockets.Close())
 }

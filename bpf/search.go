@@ -9,7 +9,7 @@ const (
 	FlowTick    = time.Duration(1 << 30)
 )
 
-// FlowTime converts monotonic ns to the time of the flow table, and of the marks in rings.
+// FlowTime converts monotonic ns to the time unit that the flow table and the marks in rings use.
 func FlowTime(monotonic uint64) uint32 { return uint32(monotonic/uint64(FlowTick)) + 1 }
 
 // A FlowEntry is an entry of the flow table.
@@ -20,7 +20,7 @@ func NewFlowEntry(key uint64, backend, now uint32) FlowEntry {
 	return FlowEntry(key>>39<<39 | uint64(now&0xffffff)<<15 | 0x4000 | uint64(backend))
 }
 
-// OrderLength bounds the backends that a search asks.
+// OrderLength is the maximum number of backends that a search asks.
 const OrderLength = 2042
 
 // Order lists the backends of a TCP service that keep their connections and answer queries.
@@ -32,7 +32,7 @@ type Order struct {
 	Backend    [OrderLength]uint16
 }
 
-// Query is a message between a node and an agent, behind its UDP header (query.h).
+// Query is a message between a node and an agent. It follows the UDP header (query.h).
 type Query struct {
 	GUE     [4]byte // QueryWords, the type, and no flags
 	Flags   uint8

@@ -17,7 +17,7 @@ const (
 // Flags of a Service.
 const (
 	ServiceByClient = 1 << iota // all flows of a client go to one backend
-	ServiceTracks               // a backend is silent, so the flow table gets every connection
+	ServiceTracks               // a backend is silent, so every connection is recorded in the flow table
 	ServiceShared               // l2 service with a backend on this node, so other nodes send frames here
 )
 
@@ -89,7 +89,7 @@ type Backend struct {
 	Life       uint16
 }
 
-// Flow describes a packet of a service. The values of the map scratch begin with it.
+// Flow describes a packet to a service. Each value in the BPF map "scratch" begins with a Flow.
 type Flow struct {
 	Src, Dst Address
 	Hash     uint64

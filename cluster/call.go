@@ -43,8 +43,8 @@ type calls struct {
 	waiting  sync.Map // chan callMessage by ID
 }
 
-// Handle sets the function that replies to the calls of a topic. Up to 8 handlers run at once. A peer
-// must receive a reply within 2 s, so keep it below a megabyte.
+// Handle sets the function that replies to the calls of a topic. Up to 8 handlers run at once. Keep replies below a
+// megabyte, because each must reach the peer within 2 s.
 func (c *Cluster) Handle(topic string, reply func(request []byte) ([]byte, error)) {
 	c.calls.handlers.Store(topic, reply)
 }
@@ -92,7 +92,7 @@ func (c *Cluster) peer(name string) peer {
 	return c.view.peers[name]
 }
 
-// receiveCall passes a request to runCalls, or a reply to its caller.
+// receiveCall passes a request to runCalls, or a reply to the Call that is waiting for it.
 func (c *Cluster) receiveCall(kind byte, message []byte) error {
 	head, body, _ := bytes.Cut(message, []byte{'\n'})
 	m := callMessage{body: bytes.Clone(body)}
@@ -127,7 +127,7 @@ func (c *Cluster) runCalls(ctx context.Context) {
 					return
 				case m := <-c.calls.requests:
 					if to := c.peer(m.From); to.gossip.IsValid() {
-						// After an error, the caller times out.
+						// If the reply cannot be delivered, the caller times out.
 						_ = c.gossip.deliver(outboundMessage{m.From, to.gossip, c.reply(m).encode(kindReply)})
 					}
 				}

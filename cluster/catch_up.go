@@ -8,7 +8,7 @@ import (
 // catchUpEvery is the interval at which CatchUp checks the records.
 const catchUpEvery = 5 * time.Millisecond
 
-// CatchUp waits until this node has fetched all records that its first peer offered. It also returns if no peer
+// CatchUp waits until this node has fetched all records that its first peer offered. It stops waiting if no peer
 // responds, or when ctx ends. Run must be running.
 func (c *Cluster) CatchUp(ctx context.Context) {
 	again := time.NewTicker(catchUpEvery)

@@ -10,12 +10,12 @@ import (
 // key for a live name at the same address sends challenges to that address. If the owner of the pinned key is still
 // there, it replies with fresh metadata, which no other node can sign.
 
-// maxChallenges is the number of unanswered challenges after which a name is free. One is sent with each periodic
-// digest.
+// maxChallenges is the number of unanswered challenges after which a name is free. A challenge is sent with each
+// periodic digest.
 const maxChallenges = 10
 
-// contest records that a node at the given address claims name with another key than the pinned one. It returns how
-// long the name has been unused. The caller holds mu.
+// contest records that a node at the given address claims name with a key that differs from the pinned key. The result
+// is how long the name has been unused. The caller holds mu.
 func (c *Cluster) contest(name string, at netip.AddrPort) (free time.Duration) {
 	p, known := c.view.peers[name]
 	if !known || !p.alive() || p.gossip != at {
@@ -30,7 +30,7 @@ func (c *Cluster) contest(name string, at netip.AddrPort) (free time.Duration) {
 	return 0
 }
 
-// dueChallenges returns a challenge for each contested name, and counts it.
+// dueChallenges returns a challenge for each contested name, and increments that name's count of unanswered challenges.
 func (c *Cluster) dueChallenges() (letters []outboundMessage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

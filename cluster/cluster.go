@@ -10,8 +10,8 @@
 // files use memberlist: memberlist.go starts it, transport.go opens its sockets, memberlist_delegate.go implements its
 // callbacks, send.go and receive.go exchange messages through it, and cut.go drops messages in tests.
 //
-// A daemon runs one Cluster and reports its own state with SetReady and SetWeight. Whenever Changed signals, it reads
-// Epochs and Peers again. Other features share their state through package gossip, which uses the Cluster as its
+// A daemon runs one Cluster and reports its own state with SetReady and SetWeight. Whenever Changed signals, the daemon
+// reads Epochs and Peers again. Other features share their state through package gossip, which uses the Cluster as its
 // transport.
 //
 // This package is not stable: it is a part of the daemon, and may change in any release.
@@ -47,21 +47,22 @@ type Options struct {
 	// Keys are the cluster keys. The first one encrypts, and all of them decrypt. The list may be empty only if Bind is
 	// a loopback address.
 	Keys []Key
-	// StateFile preserves the epochs and the peers across a restart of this process. It belongs in run_dir, which lasts
-	// as long as the fast path does. If it is empty, a restarted node learns both from its peers.
+	// StateFile preserves the epochs and the peers across a restart of this process. The file belongs in run_dir, which
+	// lasts as long as the fast path does. If StateFile is "", a restarted node learns the epochs and the peers from
+	// other nodes.
 	StateFile string
-	// IdentityFile stores the key with which this node signs its records, and the public keys of the other nodes. It
-	// belongs in data_dir, like the node's name. If it is empty, the node creates a new key at every start.
+	// IdentityFile stores the key with which this node signs its records, and the public keys of the other nodes. The
+	// file belongs in data_dir, like the node's name. If IdentityFile is "", the node creates a new key at every start.
 	IdentityFile string
-	// Heartbeats returns, by peer address, whether that peer's kernel, event loops and supervisor are running. If it is
-	// nil, memberlist alone decides which peers are dead.
+	// Heartbeats returns, by peer address, whether that peer's kernel, event loops and supervisor are running. If
+	// Heartbeats is nil, memberlist alone decides which peers are dead.
 	Heartbeats func() map[netip.Addr]steering.Heartbeat
-	// Reaches lets tests simulate a partition: messages to an address for which it returns false are dropped. If it is
-	// nil, nothing is dropped.
+	// Reaches lets tests simulate a partition. If it returns false for an address, messages to that address are
+	// dropped. If Reaches is nil, nothing is dropped.
 	Reaches func(netip.AddrPort) bool
 	Log     *slog.Logger   // default: discarded
 	Notify  func(lb.Event) // receives events about members and epochs, from one goroutine; it may be nil
-	// Transport replaces the sockets in simulations. If it is nil, the node uses UDP and TCP at Bind.
+	// Transport replaces the sockets in simulations. If Transport is nil, the node uses UDP and TCP at Bind.
 	Transport memberlist.NodeAwareTransport
 }
 
@@ -118,7 +119,7 @@ type Cluster struct {
 	}
 }
 
-// Open binds the gossip sockets and reads the saved epochs. Peers can connect as soon as it returns. Call Run to join
+// Open binds the gossip sockets and reads the saved epochs. Peers can connect as soon as Open returns. Call Run to join
 // the cluster.
 func Open(o Options) (*Cluster, error) { return open(o, production, nil) }
 
@@ -189,7 +190,7 @@ func (o Options) check() error {
 	return nil
 }
 
-// Run joins the cluster and takes part in it until ctx ends. It does not announce a departure, because the node may
+// Run joins the cluster and takes part in it until ctx ends. Run does not announce a departure, because the node may
 // only be restarting. To leave the cluster, call Leave first.
 func (c *Cluster) Run(ctx context.Context) error {
 	var running sync.WaitGroup
@@ -275,7 +276,7 @@ func (c *Cluster) createEpochsLocked() time.Time {
 	}
 }
 
-// announceSelfLocked tells gossip to send this node's metadata if it has changed.
+// announceSelfLocked tells gossip to send this node's metadata if the metadata has changed.
 func (c *Cluster) announceSelfLocked() {
 	v := c.view
 	now := metadata{Boot: v.self.Boot, Address: v.self.Address, Weight: v.self.Weight, Ready: v.ready, Leaving: v.leaving}
@@ -336,8 +337,8 @@ func (c *Cluster) updatePeer(p peer) {
 	})
 }
 
-// epochRequest reports whether this node lacks an announced epoch. If so, it returns the request for it, and the peer
-// to ask.
+// epochRequest reports whether this node lacks an announced epoch. If so, it also returns a request for that epoch, and
+// the peer to ask.
 func (c *Cluster) epochRequest(a announcement) (q epochRequest, holder peer, lacking bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -358,8 +359,7 @@ func (c *Cluster) epochsFor(q epochRequest) (epochs []steering.Epoch, from peer,
 	return lacking(c.view.epochs, q.Have), from, known
 }
 
-// setSynced records that this node has received the epochs of the cluster, or that no peer
-// responds.
+// setSynced records that this node has received the cluster's epochs, or has given up because no peer responds.
 func (c *Cluster) setSynced() {
 	c.update(func(v *view) {
 		if !v.synced {
@@ -369,9 +369,9 @@ func (c *Cluster) setSynced() {
 	})
 }
 
-// SetReady sets whether this node can serve. A ready node adds itself to the members by a new
-// epoch, as soon as it has received the epochs of the cluster. A node that is no longer ready
-// stays a member; SetWeight(0) stops new flows.
+// SetReady sets whether this node can serve. Once a ready node has received the cluster's epochs, it creates a new
+// epoch that lists it as a member. A node that is no longer ready stays a member, so call SetWeight(0) to stop new
+// flows.
 func (c *Cluster) SetReady(ready bool) { c.update(func(v *view) { v.ready = ready }) }
 
 // SetWeight sets this node's weight in the next epoch. A weight of 0, as in a drain, stops new flows.
@@ -444,8 +444,9 @@ func (c *Cluster) Counters() Counters {
 // Address returns the gossip address that peers dial.
 func (c *Cluster) Address() netip.AddrPort { return c.gossip.address }
 
-// Leave creates an epoch without this node and announces the departure. It gives up when ctx ends. Peers still forward
-// the node's open connections to it, because the previous epochs list it. Call Leave before the context of Run ends.
+// Leave creates an epoch without this node and announces the departure. Leave gives up when ctx ends. Peers still
+// forward the packets of open connections to this node, because the previous epochs list the node. Call Leave before
+// the context of Run ends.
 func (c *Cluster) Leave(ctx context.Context) error {
 	c.update(func(v *view) { v.leaving = true })
 	if err := c.gossip.leave(ctx); err != nil {
@@ -454,10 +455,10 @@ func (c *Cluster) Leave(ctx context.Context) error {
 	return nil
 }
 
-// Close ends gossip without an announcement, and waits for the goroutines of Open.
+// Close ends gossip without an announcement, and waits for the goroutines that Open started.
 func (c *Cluster) Close() error { return c.gossip.close() }
 
-// event queues an event for Notify. It never blocks: a full queue drops the event.
+// event queues an event for Notify without blocking. If the queue is full, the event is dropped.
 func (c *Cluster) event(kind, subject, detail string) {
 	select {
 	case c.events <- lb.Event{Time: time.Now(), Kind: kind, Subject: subject, Detail: detail}:

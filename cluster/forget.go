@@ -7,9 +7,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Forget removes the earlier epochs with these digests, and ignores them if peers send them again. Each call replaces
-// the previous set of digests. So if an epoch turns out to be needed after all, omit it from the next call, and the
-// next push/pull restores it.
+// Forget removes the earlier epochs that have the given digests, and ignores those epochs if peers send them again.
+// Each call replaces the previous set of digests. So if an epoch turns out to be needed after all, omit its digest from
+// the next call, and the next push/pull restores the epoch.
 func (c *Cluster) Forget(digests []uint64) {
 	c.update(func(v *view) {
 		for _, e := range v.forget(digests) {
@@ -19,7 +19,7 @@ func (c *Cluster) Forget(digests []uint64) {
 	})
 }
 
-// forget removes the epochs from the list and returns them. The current epoch stays.
+// forget removes the epochs with the given digests, and returns the removed epochs. It never removes the current epoch.
 func (v *view) forget(digests []uint64) (dropped []steering.Epoch) {
 	v.unwanted = map[uint64]bool{}
 	for _, d := range digests {

@@ -20,13 +20,13 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// Every holder of the cluster key can publish records, but only in its own name: each
-// member signs its records with a key of its own, and its peers pin this key to the name
-// when they first see it. A MAC would not do, because most records reach a node through
-// others, and a shared secret would let every receiver forge them.
+// Every node that has the cluster key can publish records, but only in its own name. To enforce this, each member signs
+// its records with its own signing key. Peers pin that key to the member's name when they first see the key. A MAC
+// would not do, because most records are relayed by other nodes, and a shared secret would let every receiver forge
+// records.
 //
-// A pinned name accepts another key (a reinstalled host) only after the name has been
-// unused for the reclaim time.
+// The key pinned to a name can be replaced, as after a host is reinstalled, only once the name has been unused for the
+// reclaim time.
 
 // identity holds this node's signing key and sequence number, and the keys that it has pinned for its peers.
 type identity struct {
@@ -43,11 +43,11 @@ type pin struct {
 	Key []byte `json:"key"`
 	// Seq is the highest number received in signed metadata. Lower ones are replays.
 	Seq uint64 `json:"-"`
-	// Member is true unless the pinned node has left the cluster. Missed is the time of this node's first start after
-	// it last heard from the pinned node. Roster uses both fields.
+	// Member is true unless the pinned node has left the cluster. Missed is when the local node first restarted after
+	// last hearing from the pinned node. Roster uses both fields.
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
-	Life   uint64    `json:"life,omitempty"` // how often that node had started when it was last heard from
+	Life   uint64    `json:"life,omitempty"` // the pinned node's number of starts when it was last heard from
 	// Gossip is where this node dials the member after a reboot, even if Options.Join does not name it.
 	Gossip netip.AddrPort `json:"gossip,omitzero"`
 
@@ -64,8 +64,8 @@ type savedIdentity struct {
 
 const lifeBits = 24 // 40 bits remain for the starts
 
-// newIdentity reads the identity file and increments the number of starts in it. If the file is unusable, the error
-// says why, and the returned identity has a new key.
+// newIdentity reads the identity file and increments the number of starts. If the file is unusable, the error says why,
+// and the returned identity has a new key.
 func newIdentity(file string) (*identity, error) {
 	id := &identity{file: file, pins: map[string]pin{}}
 	var kept savedIdentity
@@ -102,8 +102,8 @@ func newIdentity(file string) (*identity, error) {
 	return id, errors.Join(err, id.begin())
 }
 
-// begin saves the new number of starts before the first signature is made. It does not wait for the disk: if a power
-// failure loses the write, the node learns its highest sequence number from its peers.
+// begin saves the new number of starts before the first signature is made. It does not wait for the disk, because the
+// node can learn its highest sequence number from its peers if a power failure loses the write.
 func (id *identity) begin() error {
 	if id.file == "" {
 		return nil
@@ -118,7 +118,7 @@ func (id *identity) begin() error {
 	return err
 }
 
-// text returns the content of the file.
+// text returns the content of the identity file.
 func (id *identity) text() []byte {
 	return plainJSON(savedIdentity{id.key.Seed(), id.seq >> lifeBits, id.pins})
 }
@@ -152,16 +152,17 @@ func (id *identity) next() uint64 {
 	return id.seq
 }
 
-// raiseAbove raises the sequence above seq, because a peer has seen a higher number than this
-// node remembers.
+// raiseAbove makes this node's sequence number greater than seq. It is called when a peer has seen a higher number than
+// this node remembers.
 func (id *identity) raiseAbove(seq uint64) {
 	if seq > id.seq && seq < 1<<62 {
 		id.seq = (seq>>lifeBits + 1) << lifeBits
 	}
 }
 
-// A sealed text is a JSON object whose last member is the signature of the bytes before it, for example
-// {"a":1,"s":"SIGNATURE"}. Any JSON parser can read it, and a reader can verify it without knowing all of its members.
+// A sealed text is a JSON object whose last field is a signature over all preceding bytes, for example
+// {"a":1,"s":"SIGNATURE"}. Any JSON parser can read a sealed text, and a reader can verify the signature without
+// knowing all the fields.
 const (
 	sealBegins = `,"s":"`
 	sealEnds   = `"}`
@@ -201,8 +202,8 @@ func signed(context string, body []byte) []byte {
 // errForged reports a record that another member signed.
 var errForged = errors.New("it is not signed by the key of that name")
 
-// pinKey decides whether key may sign for name, and pins it if so. free is how long the name has been unused, and first
-// reports that the key is newly pinned. The caller holds the cluster's mu.
+// pinKey decides whether key may sign for name, and if so pins the key. The argument free is how long the name has been
+// unused. The result first is true if the key was not pinned before. The caller holds the cluster's mu.
 func (c *Cluster) pinKey(name string, key []byte, free time.Duration) (first bool, err error) {
 	id := c.identity
 	known, pinned := id.pins[name]
@@ -220,8 +221,8 @@ func (c *Cluster) pinKey(name string, key []byte, free time.Duration) (first boo
 	return true, nil
 }
 
-// forgetName removes the name that has been unused for longest, with its records. Otherwise
-// short-lived hosts would use up the room for names.
+// forgetName removes the name that has been unused for longest, with its records. If names were never removed,
+// short-lived hosts would eventually reach the limit on names.
 func (c *Cluster) forgetName() bool {
 	oldest, longest := "", c.reclaim
 	for name := range c.identity.pins {
@@ -249,12 +250,12 @@ func (c *Cluster) freeFor(name string) time.Duration {
 	return time.Since(since)
 }
 
-// withoutForged filters out epochs with which one member could redirect another member's flows. Those are new epochs that
-// list a live member at an address other than the one in its signed metadata.
+// withoutForged filters out epochs with which one member could redirect another member's flows. A new epoch counts as
+// forged if it lists a live member at an address that differs from that member's signed metadata.
 //
 // A member may change another member's weight, or add or remove that member. This is safe because the affected member
-// corrects its own entry with the next epoch. For the same reason, this node does not check its own entry: it accepts
-// the epoch and then creates a corrected one.
+// corrects its own entry with the next epoch. For the same reason, this node does not check its own entry, but accepts
+// the epoch and then creates a corrected epoch.
 func (c *Cluster) withoutForged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -2,13 +2,13 @@ package cluster
 
 import "github.com/cirque-lb/lb/internal/steering"
 
-// A node whose supervisor has paused stays a member for as long as it answers heartbeats. A node whose supervisor runs
-// but answers no gossip, for example behind a firewall, is treated differently. Such a node is isolated: it has no way
-// to tell its peers that it drains or is broken.
+// A node whose supervisor has paused stays a member for as long as the node answers heartbeats. The rule differs for an
+// isolated node, whose supervisor runs but answers no gossip, for example because of a firewall. An isolated node has
+// no way to tell its peers that it is draining or broken.
 //
-// From that node's point of view, though, the peers are the isolated ones. So only a majority may remove isolated
-// nodes. The removed nodes learn of their removal from heartbeats, and then withdraw. If there is no majority, all
-// nodes keep their rows.
+// To the isolated node, though, its peers appear to be isolated. So only a majority may remove isolated nodes. The
+// removed nodes learn of their removal from heartbeats, and then withdraw. If there is no majority, all nodes keep
+// their rows.
 
 // isolatedAfter is the number of rounds, 10 s in all, after which a peer counts as isolated.
 const isolatedAfter = 100
@@ -34,10 +34,10 @@ func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 	return 2*count > all
 }
 
-// updateExcluded marks this node as excluded if it cannot gossip with a majority of the nodes, and their heartbeats
-// show that they all share a view that this node lacks. The mark then stays for as long as the isolation lasts.
-// Checking the views again would clear it too often, because they differ within the majority for a moment after every
-// change.
+// updateExcluded marks this node as excluded if two conditions hold: it cannot gossip with a majority of the nodes, and
+// those nodes' heartbeats all carry the same view, which this node lacks. The mark then stays for as long as the
+// isolation lasts. The views are not checked again, because even the majority's views differ for a moment after every
+// change, and each such moment would clear the mark.
 func (v *view) updateExcluded() {
 	if !v.isMajority(peer.isIsolated, false) {
 		v.excluded = false
@@ -52,8 +52,8 @@ func (v *view) updateExcluded() {
 	}
 }
 
-// Excluded reports whether this node is cut off from the gossip of a majority that uses other epochs. The node should
-// then attract no traffic.
+// Excluded reports whether this node cannot gossip with a majority of the nodes, and that majority uses different
+// epochs. An excluded node should attract no traffic.
 func (c *Cluster) Excluded() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,8 +14,9 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// Key is the secret of a cluster. It encrypts gossip. The other secrets are derived from it: the seed of the flow hash,
-// the tags in tunnel packets, and the secrets for TLS session tickets, the shared HTTP cache and obtained certificates.
+// Key is the secret of a cluster. It encrypts gossip. All other secrets are derived from the key: the seed of the flow
+// hash, the tags in tunnel packets, and the secrets for TLS session tickets, the shared HTTP cache and obtained
+// certificates.
 type Key [32]byte
 
 // NewKey returns a random key.
@@ -25,7 +26,7 @@ func NewKey() Key {
 	return k
 }
 
-// String returns the key in hex, as in key_file. It is a secret.
+// String returns the key in hex, as in key_file. The result must be kept secret.
 func (k Key) String() string { return hex.EncodeToString(k[:]) }
 
 // ParseKeys reads a key_file: one or two keys in hex, one per line. It skips blank lines
@@ -55,17 +56,17 @@ func ParseKeys(file []byte) ([]Key, error) {
 	return keys, nil
 }
 
-// Seed returns the key of the flow hash, which is equal on all nodes and secret. It is
-// derived from the first key of the cluster and survives key rotation. Joining nodes
-// receive it by encrypted gossip before they are Synced.
+// Seed returns the seed of the flow hash, which is secret and the same on all nodes. The seed is derived from the
+// cluster's original key and survives key rotation. Joining nodes receive the seed by encrypted gossip before they are
+// Synced.
 func (c *Cluster) Seed() [16]byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.view.seed
 }
 
-// seed returns the seed of a new cluster with these options. Without a key (loopback only)
-// it is derived from the name of the cluster.
+// seed returns the seed for a new cluster with these options. Without a key, which is allowed only on loopback, the
+// seed is derived from the cluster's name.
 func (o Options) seed() [16]byte {
 	if len(o.Keys) == 0 {
 		return [16]byte(derive([]byte(o.Name), "lb flow seed, no key", 16))
@@ -83,9 +84,9 @@ func (c *Cluster) Tags() []uint32 {
 	return tags
 }
 
-// CacheSecrets returns the secrets with which the nodes of a shared HTTP cache authenticate each other, one for each
-// key, in the order of Keys. Without a key, which is allowed only on loopback, the secret is derived from the cluster's
-// name.
+// CacheSecrets returns one secret for each key, in the order of Keys. The nodes of a shared HTTP cache authenticate
+// each other with these secrets. Without a key, which is allowed only on loopback, the secret is derived from the
+// cluster's name.
 func (c *Cluster) CacheSecrets() [][]byte { return c.secrets("lb shared cache") }
 
 // CertificateSecrets returns the secrets that encrypt the certificates and private keys that the nodes share, in the
@@ -180,8 +181,8 @@ func (c *Cluster) KeyRings() []KeyRing {
 // Name identifies a key without revealing it.
 func (k Key) Name() string { return hex.EncodeToString(derive(k[:], "lb key name", 4)) }
 
-// TicketSecret returns the secret of TLS session tickets. It is equal on all nodes, so a
-// client can resume a session on another node.
+// TicketSecret returns the secret for TLS session tickets. The secret is the same on all nodes, so a client can resume
+// a session on another node.
 func (k Key) TicketSecret() []byte { return derive(k[:], "lb session tickets", 32) }
 
 func derive(secret []byte, use string, n int) []byte {

@@ -12,16 +12,17 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A peer is alive while its kernel answers heartbeats and its event loops run, whatever memberlist reports about
-// its supervisor. When the heartbeats fail, the fault may be in the path from this node alone. So this node sends its
-// doubt to the peer and to a few witnesses, and the peer is dead only if none of them objects.
+// A peer is alive while its kernel answers heartbeats and its event loops run, whatever memberlist reports about its
+// supervisor. When the heartbeats fail, the fault may lie only in the path between this node and the peer. So this node
+// sends a doubt message to the peer and to a few other peers, the witnesses. The doubted peer is dead only if no
+// recipient objects.
 const (
 	judgeEvery = 100 * time.Millisecond
-	// deadAfter is the number of rounds without an objection after which a doubted peer is dead. Counting rounds
-	// instead of time means that a node which has paused does not blame its peers.
+	// deadAfter is the number of rounds without an objection after which a doubted peer is dead. Rounds are counted
+	// instead of time, so that a node does not declare its peers dead after it has been paused itself.
 	deadAfter = 8
-	// stalledAfter replaces deadAfter where the evidence is weaker (see lost). It is close to the 3 s that the peer's
-	// own supervisor would wait for stalled event loops.
+	// stalledAfter replaces deadAfter where the evidence is weaker (see lost). This many rounds take nearly the 3 s
+	// that the peer's own supervisor would wait for stalled event loops.
 	stalledAfter = 25
 	witnesses    = 3 // how many other peers are asked in each round
 	maxDoubted   = 8 // how many names a message may carry, so that it fits into a datagram
@@ -32,7 +33,7 @@ const (
 type evidence struct {
 	reported  api.PeerState      // the peer's state according to memberlist
 	watched   bool               // the peer has answered a heartbeat at some time
-	probed    bool               // this node has sent it heartbeats while it was a member
+	probed    bool               // this node has sent heartbeats to the peer while the peer was a member
 	beating   bool               // the heartbeats of the last round succeeded
 	heartbeat steering.Heartbeat // what the heartbeats of the last round showed
 	// excused is set if the peer's supervisor has been heard from since the heartbeats failed. This node then need not
@@ -40,11 +41,11 @@ type evidence struct {
 	excused    bool
 	unattended bool // the peer was unresponsive at its last good heartbeat
 	doubts     int  // rounds since the last good heartbeat or objection
-	isolated   int  // rounds in a row in which its supervisor ran, but did not answer gossip
+	isolated   int  // consecutive rounds in which the peer's supervisor ran but answered no gossip
 }
 
 // lost reports whether the heartbeats show that the peer is dead. If the peer's kernel still replies, the host may only
-// be short of CPU time, so memberlist must agree.
+// be short of CPU time, so memberlist must also consider the peer dead.
 //
 // Two cases have weaker evidence, and so wait for stalledAfter rounds:
 //   - memberlist had given the peer up before the peer's event loops stopped, so memberlist's agreement proves nothing.
@@ -109,15 +110,15 @@ func (e evidence) afterReport(state api.PeerState) evidence {
 	return e
 }
 
-// doubted reports whether to send a doubt about the peer in this round. For some seconds, doubts are also sent about a
-// peer that seems isolated, because the real cause may be a full link that keeps memberlist from reaching the peer. The
-// doubts stop when memberlist agrees that the peer is dead.
+// doubted reports whether to send a doubt about the peer in this round. Doubts are also sent, for some seconds, about a
+// peer that seems isolated, because the real cause may be a saturated link that keeps memberlist from reaching the
+// peer. The doubts stop when memberlist agrees that the peer is dead.
 func (e evidence) doubted() bool {
 	return (e.doubts > 0 || e.isolated > isolatedAfter/2 && !e.isIsolated()) && (e.reported == api.PeerAlive || e.verdict().Serves())
 }
 
-// doubt is a message that names the peers whose heartbeats the sender misses. The reply, an objection, has the same
-// form and names those among them that are alive.
+// doubt is a message that names the peers that do not answer the sender's heartbeats. The reply, called an objection,
+// has the same form and lists which of the named peers are alive.
 type doubt struct {
 	From  string   `json:"f"`
 	Names []string `json:"n"`
@@ -209,8 +210,8 @@ func (c *Cluster) receiveDoubt(kind byte, body []byte) error {
 	return nil
 }
 
-// objectTo returns those peers named in d that this node knows to be alive. It relies only on its own heartbeats, never
-// on objections, so that two nodes cannot keep a dead one alive by quoting each other.
+// objectTo returns the peers named in d that this node knows to be alive. The node relies only on its own heartbeats,
+// never on objections, so that two nodes cannot keep a dead peer alive by quoting each other.
 func (c *Cluster) objectTo(d doubt) doubt {
 	self := c.gossip.name
 	return doubt{self, slices.DeleteFunc(d.Names, func(name string) bool { return name != self && !c.peer(name).beating })}

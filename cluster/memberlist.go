@@ -15,18 +15,18 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// timing sets the speed of gossip. Tests use a faster one.
+// timing sets the speed of gossip. Tests use shorter intervals than production.
 type timing struct {
-	// suspicion is the number of probe intervals in which a suspected node can refute the suspicion.
-	// It doubles among 100 nodes. The value 0 selects the default of memberlist.
+	// suspicion is the number of probe intervals that a suspected node has to prove that it is alive. In a cluster of
+	// 100 nodes, that time is twice as long. The value 0 selects memberlist's default.
 	suspicion int
 
 	probe, probeTimeout, gossip, pushPull, stream, redial, reclaim time.Duration
 }
 
-// production is the timing outside tests. Among three nodes, it detects a dead supervisor within seven probe intervals,
-// or about 2 s: up to three until the next probe, one until that probe fails, and three in which the suspect may refute
-// the suspicion.
+// production is the timing outside tests. A cluster of three nodes detects a dead supervisor within seven probe
+// intervals, or about 2 s. Up to three intervals pass until the next probe, one until that probe fails, and three while
+// the suspect may refute the suspicion.
 //
 // If no second node confirms the suspicion, the suspect gets six times as long to refute it, so that a slow node cannot
 // declare healthy nodes dead. The probe timeout is less than half the interval, which leaves time for indirect probes
@@ -40,8 +40,8 @@ var production = timing{
 // wrapTransport lets tests intercept the traffic of a node.
 type wrapTransport func(memberlist.NodeAwareTransport) memberlist.NodeAwareTransport
 
-// gossiper passes messages between a Cluster and memberlist. It is also the delegate of
-// memberlist, which calls it with locks held, so these methods never call memberlist.
+// gossiper passes messages between a Cluster and memberlist. It also implements memberlist's delegate interfaces.
+// memberlist holds locks while it calls the delegate methods, so they must never call back into memberlist.
 type gossiper struct {
 	cluster *Cluster
 	name    string // this node's name
@@ -52,7 +52,7 @@ type gossiper struct {
 	opened  time.Time
 
 	started    chan struct{} // closed when list is set
-	dirty      chan struct{} // the metadata of this node has changed
+	dirty      chan struct{} // signals that this node's metadata has changed
 	metadataMu sync.Mutex
 	send       chan outboundMessage
 	nodes      atomic.Int32 // live nodes, for the number of retransmissions
@@ -61,8 +61,8 @@ type gossiper struct {
 	compareEvery time.Duration
 }
 
-// openGossip opens the sockets and starts memberlist. Peers may connect before it returns,
-// so it initialises everything that they can reach first.
+// openGossip opens the sockets and starts memberlist. Peers may connect before openGossip returns, so it first
+// initialises all state that their messages use.
 func (c *Cluster) openGossip(t timing, wrap wrapTransport) error {
 	o := c.options
 	g := &gossiper{
@@ -181,14 +181,14 @@ func (g *gossiper) leave(ctx context.Context) error {
 	case err := <-left:
 		return err
 	case <-ctx.Done():
-		return ctx.Err() // the running call ends by its own timeout
+		return ctx.Err() // the call in progress ends at its own timeout
 	}
 }
 
 func (g *gossiper) sayGoodBye(ctx context.Context, letters []outboundMessage) error {
 	for _, l := range letters {
 		if ctx.Err() == nil {
-			_ = g.deliver(l) // it logs the error
+			_ = g.deliver(l) // deliver logs the error
 		}
 	}
 	if err := g.sendMetadata(); err != nil { // the metadata tells peers that this node left rather than died

@@ -22,19 +22,19 @@ func (g *gossiper) NodeMeta(limit int) []byte {
 	meta := c.identity.seal(c.metadataContext(g.name, g.address),
 		plainJSON(signedMetadata{c.sentMetadata, protocolVersion, c.identity.next(), c.identity.public()}))
 	if len(meta) > limit {
-		panic(fmt.Sprintf("metadata of %d bytes", len(meta))) // its size has a bound far below the limit
+		panic(fmt.Sprintf("metadata of %d bytes", len(meta))) // cannot happen, because the metadata is always far smaller than the limit
 	}
 	return meta
 }
 
-// metadataContext returns the context in which a node signs its metadata. It binds the signature to the node's name and
-// address.
+// metadataContext returns the context in which a node signs its metadata. The context binds the signature to the node's
+// name and address.
 func (c *Cluster) metadataContext(name string, at netip.AddrPort) string {
 	return c.context("metadata of " + name + " at " + at.String())
 }
 
-// NotifyAlive rejects metadata that its node has not signed. memberlist lets every node
-// forward, and therefore forge, the metadata of others.
+// NotifyAlive rejects metadata unless the node that it describes has signed it. The check is needed because memberlist
+// lets every node forward, and therefore forge, other nodes' metadata.
 func (g *gossiper) NotifyAlive(n *memberlist.Node) error {
 	err := g.cluster.verifyMetadata(n.Name, addrPort(n), n.Meta)
 	if err != nil && !errors.Is(err, errReplayed) { // memberlist also forwards old metadata
@@ -43,8 +43,8 @@ func (g *gossiper) NotifyAlive(n *memberlist.Node) error {
 	return err
 }
 
-// verifyMetadata checks that the node itself signed the metadata, and that it is not older
-// than the current one.
+// verifyMetadata checks that the named node itself signed meta, and that meta is not older than the metadata already
+// known.
 func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) error {
 	context := c.metadataContext(name, at)
 	sum := sha256.Sum256(signed(context, meta))
@@ -62,7 +62,7 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	switch known, pinned := id.pins[name]; {
 	case name == c.view.self.Name:
 		if signed && bytes.Equal(a.Key, id.public()) && a.Seq > id.seq {
-			// This node sent a higher number before it restarted, so its new metadata must exceed that.
+			// This node sent a higher sequence number before it restarted, so its new metadata must exceed that number.
 			id.raiseAbove(a.Seq)
 			c.pinsChanged = true
 			signal(c.gossip.dirty)
@@ -96,8 +96,8 @@ func (c *Cluster) verifyMetadata(name string, at netip.AddrPort, meta []byte) er
 	return nil
 }
 
-// hasVerified reports whether metadata with this hash has been verified already. That saves work, because every
-// push/pull repeats the metadata of all nodes.
+// hasVerified reports whether metadata with this hash has been verified already. Skipping such metadata saves work,
+// because every push/pull repeats the metadata of all nodes.
 func (c *Cluster) hasVerified(name string, sum [sha256.Size]byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,8 +109,8 @@ func (g *gossiper) GetBroadcasts(overhead, limit int) [][]byte {
 	return g.queue.GetBroadcasts(overhead, limit)
 }
 
-// LocalState returns this node's seed and epochs for a push/pull. It adds the IDs of the records, but in a large
-// cluster only for a join.
+// LocalState returns this node's seed, epochs and record IDs for a push/pull. In a large cluster, the record IDs are
+// included only for a join.
 func (g *gossiper) LocalState(join bool) []byte {
 	c := g.cluster
 	l := c.list()
@@ -145,7 +145,7 @@ func (g *gossiper) NotifyLeave(n *memberlist.Node) {
 	g.hear(n, api.PeerDead)
 }
 
-// NotifyConflict handles a second node with the name of a live one.
+// NotifyConflict handles a second node that claims a live node's name.
 func (g *gossiper) NotifyConflict(old, other *memberlist.Node) {
 	g.cluster.count.conflicts.Add(1)
 	g.cluster.event("member.conflict", old.Name, fmt.Sprintf("%s claims the name of %s", other.Address(), old.Address()))

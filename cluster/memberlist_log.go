@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// rejectionLog receives memberlist's log. memberlist has no callback for rejected packets, so this type recognises and
-// counts its log lines. cluster_test.go fails if their text changes.
+// rejectionLog receives memberlist's log. memberlist has no callback for rejected packets, so rejectionLog recognises
+// and counts the log lines about them. cluster_test.go fails if the wording of those lines changes.
 type rejectionLog struct{ cluster *Cluster }
 
 func (r *rejectionLog) Write(line []byte) (int, error) {
@@ -16,7 +16,7 @@ func (r *rejectionLog) Write(line []byte) (int, error) {
 	has := func(s string) bool { return bytes.Contains(line, []byte(s)) }
 	switch {
 	case has("stream label header"), has(`stream with unacceptable label ""`):
-		// The peer closed the connection before it sent a label: a port check, or a node that stopped.
+		// The peer closed the connection before sending a label. It was probably a port check, or a node that stopped.
 		r.cluster.options.Log.Debug(string(bytes.TrimSpace(line)))
 	case has("unacceptable label"), has("label header"):
 		r.refuse(&count.wrongName, "another cluster's", line)

@@ -8,7 +8,7 @@ import (
 	"slices"
 )
 
-// NotifyMsg receives a message from a peer. Its sender has the cluster key.
+// NotifyMsg receives a message from a peer. The sender is known to have the cluster key.
 func (g *gossiper) NotifyMsg(message []byte) {
 	if len(message) == 0 {
 		return
@@ -125,7 +125,7 @@ func (g *gossiper) receiveRecordIDs(body []byte) error {
 	return nil
 }
 
-// requestRecords requests the records that this node lacks from their holder.
+// requestRecords asks holder for the offered records that this node lacks.
 func (g *gossiper) requestRecords(offered []recordID, holder string) {
 	if w, from, ok := g.cluster.missingRecords(offered, holder); ok {
 		g.post(outboundMessage{from.Name, from.gossip, encode(kindRecordRequest, w)})
@@ -199,8 +199,8 @@ func (g *gossiper) receiveDepartures(body []byte) error {
 	return nil
 }
 
-// receiveGoodBye records that a member leaves, so that memberlist's report does not count
-// as a death.
+// receiveGoodBye records that a member is leaving, so that the member does not count as dead when memberlist reports it
+// gone.
 func (g *gossiper) receiveGoodBye(body []byte) error {
 	var b goodBye
 	if err := json.Unmarshal(body, &b); err != nil {

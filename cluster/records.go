@@ -49,10 +49,10 @@ type record struct {
 	hash     uint64    // hash of Member, Name and Seq
 	bucket   int       // digest bucket, derived from Name
 	raw      []byte    // signed, as the member sent it
-	received time.Time // when it arrived, on the monotonic clock
+	received time.Time // when the record arrived, on the monotonic clock
 }
 
-// recordID identifies a version of a record, and a member that has it.
+// recordID identifies a version of a record, and names a member that holds that version.
 type recordID struct {
 	Member string `json:"m"`
 	Name   string `json:"p"`
@@ -64,18 +64,18 @@ type recordID struct {
 type recordRequest struct {
 	From string     `json:"f"`
 	Want []recordID `json:"w"`
-	// At is the requester's gossip address. It is included because a reinstalled node needs the records before its
-	// peers accept it.
+	// At is the requester's gossip address. The request includes the address because a reinstalled node needs the
+	// records before its peers have accepted it.
 	At netip.AddrPort `json:"a,omitzero"`
 }
 
-// digest is a hash of all records on a node. If the receiver's own hash differs, it replies with recordIDs. This
-// repairs lost gossip sooner than the next push/pull would.
+// digest is a hash of all records on a node. If the receiver's own hash differs, the receiver replies with recordIDs.
+// This exchange repairs lost gossip sooner than the next push/pull would.
 type digest struct {
 	From   string `json:"f"`
 	Digest uint64 `json:"s"`
-	// Buckets holds a 4-byte hash for each group of record names, so that the reply can omit the groups that match. It
-	// is empty in small clusters.
+	// Buckets holds a 4-byte hash for each group of record names, so that the reply can omit the groups that match.
+	// Buckets is empty in small clusters.
 	Buckets []byte `json:"b,omitempty"`
 }
 
@@ -219,8 +219,8 @@ func parseRecord(raw []byte) (s record, err error) {
 	return s, nil
 }
 
-// receiveRecord verifies and stores a record. A record that is not newer than the stored
-// one has no effect. If relay is set, a new one is gossiped further.
+// receiveRecord verifies and stores a record. A record has no effect unless it is newer than the stored version. If
+// relay is set, a newer record is also gossiped to other peers.
 func (c *Cluster) receiveRecord(s record, relay bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -251,8 +251,8 @@ func (c *Cluster) receiveRecord(s record, relay bool) error {
 	return nil
 }
 
-// republishAll signs all of this node's records again with higher sequence numbers. It is called when a peer holds one
-// of them with a higher number than this node remembers issuing.
+// republishAll signs all of this node's records again with higher sequence numbers. It is called when a peer holds a
+// record from this node whose sequence number is higher than any that this node remembers issuing.
 func (c *Cluster) republishAll(theirs record) {
 	c.identity.raiseAbove(theirs.Seq)
 	c.pinsChanged = true
@@ -260,7 +260,7 @@ func (c *Cluster) republishAll(theirs record) {
 	signal(c.gossip.dirty) // peers learn the new incarnation from the metadata
 	self := c.view.self.Name
 	if _, ours := c.records[self][theirs.Name]; !ours {
-		c.keep(record{Member: self, Name: theirs.Name}) // an empty record replaces the peer's
+		c.keep(record{Member: self, Name: theirs.Name}) // an empty record replaces the peer's copy
 	}
 	for _, s := range c.records[self] {
 		c.sign(s)
@@ -285,8 +285,8 @@ func (c *Cluster) recordIDs(wanted func(bucket int) bool) []recordID {
 	return all
 }
 
-// missingRecords returns a request for the listed records that are newer than the stored
-// ones, and the peer to send it to.
+// missingRecords returns a request for the offered records that are newer than the stored versions. It also returns the
+// peer to ask.
 func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordRequest, from peer, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -314,7 +314,7 @@ func (c *Cluster) missingRecords(offered []recordID, holder string) (w recordReq
 	return w, from, ok && len(w.Want) > 0
 }
 
-// lastRequest records the last request for a record, so that it is not repeated too soon.
+// lastRequest remembers the last request for a record, so that the request is not repeated too soon.
 type lastRequest struct {
 	seq uint64
 	at  time.Time

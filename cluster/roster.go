@@ -10,14 +10,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// missedFor is how long Roster keeps listing a member that an earlier process knew but that has not reappeared. The
-// member may have left while this node was down, or be lost for good.
+// missedFor is how long Roster keeps listing a member that has not reappeared since this node restarted. The limit
+// exists because the member may have left while this node was down, or be lost for good.
 const missedFor = 24 * time.Hour
 
 // Roster returns the nodes that may be serving traffic, sorted by name. These are the Peers, plus the remembered
 // members, which only an earlier process on this node has met. Remembered members count as alive until the first
-// contact with the seeds, and as dead afterwards. If they were left out, a node that restarts during a partition would
-// mistake its own side for the whole cluster.
+// contact with the seeds, and as dead afterwards. Without the remembered members, a node that restarts during a
+// partition would mistake its own side for the whole cluster.
 func (c *Cluster) Roster() []api.Peer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -36,8 +36,8 @@ func (c *Cluster) Roster() []api.Peer {
 
 func byName(a, b api.Peer) int { return strings.Compare(a.Name, b.Name) }
 
-// enrol saves a peer's membership for the next process. A peer's death does not change the saved state, so handling it
-// never waits for the disk. The caller holds mu.
+// enrol saves a peer's membership for the next process. A peer's death does not change the saved state, so handling a
+// death never waits for the disk. The caller holds mu.
 func (c *Cluster) enrol(met peer) {
 	p, pinned := c.identity.pins[met.Name]
 	member, life := met.state != api.PeerLeft, p.Seq>>lifeBits
@@ -47,8 +47,8 @@ func (c *Cluster) enrol(met peer) {
 	}
 }
 
-// departure reports that a particular process of a member has left the cluster. It does not apply to later processes,
-// or to a member with a different key.
+// departure reports that a particular process of a member has left the cluster. The report does not apply to that
+// member's later processes, or to a member with a different key.
 type departure struct {
 	Member string `json:"m"`
 	Key    []byte `json:"k"`
@@ -86,7 +86,7 @@ func (c *Cluster) learnDepartures(all []departure) {
 	})
 }
 
-// Dismiss makes all nodes treat a dead member as having left, until it returns.
+// Dismiss makes all nodes treat a dead member as having left, until that member comes back.
 func (c *Cluster) Dismiss(name string) {
 	c.mu.Lock()
 	p := c.identity.pins[name]

@@ -27,8 +27,8 @@ type saved struct {
 	Signed []string    `json:"signed,omitempty"` // the records of savedTopics
 }
 
-// savedTopics are the topics whose records are saved, because they decide where traffic goes. They are small and rarely
-// change.
+// savedTopics lists the topics whose records are saved, because those records decide where traffic goes. The records
+// are small and rarely change.
 var savedTopics = []string{gossip.VIPs.Name, gossip.Neighbours.Name, gossip.PeerAddress.Name}
 
 // savedPeer is a peer that serves.
@@ -42,8 +42,8 @@ type savedPeer struct {
 
 func (p peer) saved() savedPeer { return savedPeer{p.Member, p.gossip, p.state, p.ready, p.watched} }
 
-// load reads the state file, and returns its records. An unusable file is logged and ignored, because peers have
-// its content as well.
+// load reads the state file, and returns the records in it. An unusable file is logged and ignored, because peers have
+// the same information.
 func (c *Cluster) load() (records []string) {
 	if c.options.StateFile == "" {
 		return nil

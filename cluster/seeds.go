@@ -40,7 +40,7 @@ type seeds struct {
 type target struct {
 	due      time.Time
 	delay    time.Duration
-	failures int // consecutive failures; only the current dial uses it
+	failures int // consecutive failed dials; accessed only by the dial in progress
 }
 
 func newSeeds(c *Cluster, join []string, base time.Duration) *seeds {
@@ -85,8 +85,8 @@ func (s *seeds) dialDue(ctx context.Context, first bool) {
 	dials.Wait()
 }
 
-// missing returns the targets that are not part of the cluster, and resets the back-off of
-// the others.
+// missing returns the targets that are not part of the cluster. For targets that are part of it, missing resets the
+// back-off.
 func (s *seeds) missing(first bool) (addresses []string) {
 	alive, dead := s.cluster.reach()
 	s.spread = 0

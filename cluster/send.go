@@ -18,7 +18,7 @@ const (
 	pushPeers      = 16   // peers that receive a new epoch at once; the others request it after the announcement
 )
 
-// outboundMessage is a message to one peer. It travels by TCP, except with sendDatagram.
+// outboundMessage is a message to one peer. It travels by TCP, unless it is passed to sendDatagram.
 type outboundMessage struct {
 	to   string // name of the peer
 	at   netip.AddrPort
@@ -38,8 +38,8 @@ func (g *gossiper) publishEpoch(e steering.Epoch, peers map[string]peer) {
 }
 
 // welcomeBack announces the current epoch to a peer that was considered dead. UDP gossip can revive a peer without an
-// exchange of epochs, and each side would then keep its own. In a large cluster, this is skipped if the peer is still a
-// member.
+// exchange of epochs, so without this announcement each side would keep its own epochs. In a large cluster, the
+// announcement is skipped if the peer is still a member.
 func (g *gossiper) welcomeBack(p peer, current steering.Epoch) {
 	if _, listed := find(current.Members, p.Name); current.Counter > 0 && !(listed && g.isLarge()) {
 		g.post(outboundMessage{p.Name, p.gossip, encode(kindAnnounce, announce(current, g.name))})
@@ -52,8 +52,8 @@ func (g *gossiper) announce(e steering.Epoch) {
 	g.queue.Prune(broadcastQueue)
 }
 
-// publishRecord sends a small record, or the announcement of a larger one. It replaces an
-// older version that is still queued.
+// publishRecord sends a small record in full, and only announces a larger record. The message replaces any older
+// version that is still queued.
 func (g *gossiper) publishRecord(s record) {
 	if s.Lazy && g.isLarge() {
 		return
@@ -128,16 +128,16 @@ func (g *gossiper) runMetadata(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-g.dirty:
-			if err := g.sendMetadata(); err != nil { // the next push/pull repeats it
+			if err := g.sendMetadata(); err != nil { // the next push/pull carries the metadata anyway
 				g.cluster.options.Log.Debug("metadata not yet gossiped", "error", err)
 			}
 		}
 	}
 }
 
-// sendMetadata gossips this node's metadata, and waits until it has been sent. The lock prevents concurrent calls.
-// Without the lock, a second call would replace the first call's queued message, and the first call would return before
-// anything was sent.
+// sendMetadata gossips this node's metadata, and waits until the metadata has been sent. Calls are serialised by a
+// lock. Without the lock, a second call would replace the first call's queued message, and the first call would return
+// before anything was sent.
 func (g *gossiper) sendMetadata() error {
 	g.metadataMu.Lock()
 	defer g.metadataMu.Unlock()
@@ -168,7 +168,7 @@ func (g *gossiper) sendDatagram(l outboundMessage) {
 	select {
 	case <-g.started:
 	default:
-		return // memberlist delivers messages before Create returns, and their senders repeat them
+		return // memberlist is still starting; the peer will repeat the message that this one answers
 	}
 	if err := g.list.SendToAddress(memberlist.Address{Name: l.to, Addr: l.at.String()}, l.body); err != nil {
 		g.cluster.options.Log.Debug("datagram not sent", "to", l.to, "error", err)

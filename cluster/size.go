@@ -19,7 +19,7 @@ const (
 	// changedEvery limits how often record updates signal Changed in a large cluster.
 	changedEvery = 100 * time.Millisecond
 
-	// promptMembers is the cluster size up to which nodes act immediately, even if several of them then do the same
+	// promptMembers is the cluster size up to which nodes act immediately, even if several nodes then do the same
 	// thing.
 	promptMembers = 5
 	maxJoinRank   = 10
@@ -31,14 +31,14 @@ const (
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
 // mayRefute reports whether a member that was declared dead keeps its rows for refuteWithin, so that it can prove that
-// it is alive. This applies when the verdict rests on memberlist alone. Among many nodes, one often pauses long enough
-// to look dead, and each such mistake would cost two epochs.
+// it is alive. The member gets this time when the verdict rests on memberlist alone. The reason is that in a large
+// cluster some node often pauses long enough to look dead, and each such mistake would cost two epochs.
 func (v *view) mayRefute(p peer) bool {
 	return p.state == api.PeerDead && !p.watched && !p.probed && len(v.current().Members) > promptMembers
 }
 
 // originOf returns the origin for the next epoch. An epoch that only removes one member is named after that member, for
-// example "loss-of-lb3". Nodes that create it at the same time then create identical epochs.
+// example "loss-of-lb3". So if several nodes remove the member at the same time, they create identical epochs.
 func (v *view) originOf(members []steering.Member) string {
 	before := v.current().Members
 	if len(before) <= promptMembers {
@@ -74,7 +74,8 @@ func (v *view) joinDue(now time.Time) time.Time {
 	return v.unlisted.Add(time.Duration(min(rank, maxJoinRank)) * removalStep)
 }
 
-// wasMember reports whether an earlier epoch lists this node since its last boot. The other members then know it already.
+// wasMember reports whether an earlier epoch has listed this node since the node last booted. If so, the other members
+// already know the node.
 func (v *view) wasMember() bool {
 	return slices.ContainsFunc(v.epochs, func(e steering.Epoch) bool {
 		i, listed := find(e.Members, v.self.Name)
@@ -83,8 +84,8 @@ func (v *view) wasMember() bool {
 }
 
 // hasUnresponsiveMember reports whether the epoch has both live members and a member that gossip cannot reach. If this
-// node joined then, the unreachable member would not learn of it, and would drop the packets that this node forwards.
-// If that member is in fact dead, the others remove it within seconds.
+// node joined in that state, the unreachable member would not learn of the join, and would drop the packets that this
+// node forwards. If the unreachable member is in fact dead, the others remove it within seconds.
 func (v *view) hasUnresponsiveMember() bool {
 	members, alive := v.current().Members, 0
 	for _, m := range members {

@@ -33,7 +33,7 @@ type transport struct {
 
 func markAsControl(_, _ string, c syscall.RawConn) error { return c.Control(netdev.MarkAsControl) }
 
-// listen binds the same port for TCP and UDP, and returns it.
+// listen binds the same port for TCP and UDP, and returns the transport and the port number.
 func listen(bind netip.AddrPort) (*transport, int, error) {
 	config := net.ListenConfig{Control: markAsControl}
 	config.SetMultipathTCP(false)

@@ -18,7 +18,7 @@ import (
 // so wall clocks have no effect.
 const (
 	maxEpochs    = 32                     // epochs kept
-	removalStep  = 300 * time.Millisecond // the k-th live member waits k times as long before it removes a dead one
+	removalStep  = 300 * time.Millisecond // the k-th live member waits k times this long before it removes a dead member
 	appearWithin = 10 * time.Second       // how long a member listed in a new epoch has to appear
 	// how long a join waits for an unresponsive member; systemd's watchdog restarts a supervisor after 60 s
 	joinWait   = 90 * time.Second
@@ -29,8 +29,8 @@ const (
 	maxWeight  = 1 << 16     // largest weight of a member
 )
 
-// view is what this node knows about the cluster, together with the rules by which it creates epochs and merges other
-// nodes' epochs. It uses neither a clock nor the network, so the same calls always produce the same view.
+// view is what this node knows about the cluster, together with the rules for creating epochs and merging other nodes'
+// epochs. A view uses neither a clock nor the network, so the same calls always produce the same view.
 //
 // Invariant: epochs is sorted strictly newest first, and has at most `retained` entries.
 type view struct {
@@ -40,8 +40,8 @@ type view struct {
 	leaving  bool
 	excluded bool // see Cluster.Excluded
 
-	// seed is the key of the flow hash. Until seedAgreed is set, it is derived from this node's first cluster key, and
-	// a peer's seed may replace it.
+	// seed is the seed of the flow hash. Until seedAgreed is set, the seed is derived from this node's first cluster
+	// key, and a peer's seed may replace it.
 	seed       [16]byte
 	seedAgreed bool
 
@@ -63,12 +63,12 @@ type peer struct {
 	steering.Member
 	state  api.PeerState
 	ready  bool
-	view   uint16 // digest of its epochs (steering.View)
+	view   uint16 // digest of the peer's epochs (steering.View)
 	gossip netip.AddrPort
 	since  time.Time
 
 	evidence      // the observations that state is derived from
-	recalled bool // only the previous process of this node has met it
+	recalled bool // only the previous process of this node has met the peer
 }
 
 func (p peer) alive() bool { return p.state == api.PeerAlive }
@@ -79,7 +79,8 @@ func (p peer) isPaused() bool {
 	return p.state == api.PeerUnresponsive && p.beating && !p.heartbeat.Supervised
 }
 
-// unmet reports whether the peer is known only from the state file, and this process has learnt nothing about it yet.
+// unmet reports whether the peer is known only from the state file, and this process has learnt nothing about the peer
+// yet.
 func (p peer) unmet() bool { return p.recalled && !p.lost() }
 
 func newView(self steering.Member) *view {
@@ -94,9 +95,8 @@ func (v *view) current() steering.Epoch {
 	return v.epochs[0]
 }
 
-// merge adds epochs and returns those that are new. If two epochs have the same counter and
-// origin, which a node with lost state can cause, every node keeps the one with the greater
-// digest.
+// merge adds epochs and returns the new ones. A node that has lost its state can create a second epoch with the same
+// counter and origin. In that case, every node keeps the epoch with the greater digest.
 func (v *view) merge(epochs []steering.Epoch) (learnt []steering.Epoch) {
 	for _, e := range epochs {
 		if !v.wants(e) {
@@ -138,8 +138,9 @@ func leastNeeded(epochs []steering.Epoch) int {
 }
 
 // adopt chooses between this node's hash seed and a peer's, before the peer's epochs are merged. The seed is derived
-// from a cluster's first key and survives key rotation, because changing it would move every flow. Two different seeds
-// exist only if two parts of a cluster have never met. Both parts then use the seed of the one with the newer epoch.
+// from a cluster's original key and survives key rotation, because a new seed would move every flow. Two different
+// seeds exist only if two parts of a cluster have never met. When they meet, the part with the newer epoch keeps its
+// seed, and the other part adopts that seed.
 func (v *view) adopt(seed [16]byte, agreed bool, epochs []steering.Epoch) (changed bool) {
 	var newest steering.Epoch
 	if len(epochs) > 0 {
@@ -159,9 +160,9 @@ func (v *view) adopt(seed [16]byte, agreed bool, epochs []steering.Epoch) (chang
 	return changed
 }
 
-// create creates the epoch that the rules require from this node now, if any. again is when
-// to call it next, or zero to wait for a change. The last member of a cluster stays listed, because
-// an empty epoch would serve no traffic.
+// create creates the epoch that the rules require from this node now, if any. The result again is the time for the next
+// call, or zero if the caller should wait for a change. The last member of a cluster is never removed, because an empty
+// epoch would serve no traffic.
 func (v *view) create(now time.Time) (e steering.Epoch, created bool, again time.Time) {
 	v.noteAbsent(now)
 	members, again := v.wanted(now)
@@ -198,7 +199,7 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 		}
 		return v.joined(current.Members), again
 	case !listed:
-		return nil, again // only the node itself adds its entry, when it can serve
+		return nil, again // only the node itself adds its entry, once it is ready
 	}
 	members = slices.Clone(current.Members)
 	switch me := members[i]; {
@@ -272,7 +273,7 @@ func (v *view) rank(members []steering.Member) (rank int) {
 	return rank
 }
 
-// updatePeer stores another node. It keeps at most maxMembers peers.
+// updatePeer stores the state of another node. The view keeps at most maxMembers peers.
 func (v *view) updatePeer(p peer) {
 	old, known := v.peers[p.Name]
 	if known && old.state == p.state {

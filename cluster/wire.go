@@ -34,8 +34,8 @@ const (
 )
 
 // Protocol versions. Readers ignore unknown JSON fields and unknown message kinds, so a new version may add both. A
-// version that changes the meaning of an existing name must raise oldestVersion. Its nodes then refuse to form a
-// cluster with older ones.
+// version that changes the meaning of an existing name must raise oldestVersion. Nodes that run the new version then
+// refuse to form a cluster with older nodes.
 const (
 	protocolVersion = 3
 	oldestVersion   = 3 // the oldest version that this node accepts
@@ -54,8 +54,8 @@ type list struct {
 	Left    []departure `json:"left,omitempty"` // only in a join
 }
 
-// goodBye carries the final metadata of a node that is leaving. It is sent by TCP, because gossip may stop before it
-// has been sent.
+// goodBye carries the final metadata of a node that is leaving. It is sent by TCP, because UDP gossip may stop before
+// spreading that metadata.
 type goodBye struct {
 	Member string `json:"m"`
 	Meta   []byte `json:"a"`
@@ -79,7 +79,7 @@ type epochRequest struct {
 	Have []announcement `json:"h"`
 }
 
-// metadata describes a node to its peers, within the 512 bytes of memberlist.
+// metadata describes a node to its peers. It must fit into memberlist's limit of 512 bytes.
 type metadata struct {
 	Boot    steering.BootID `json:"b"`
 	Address netip.Addr      `json:"a"`

@@ -29,8 +29,8 @@ import "context"
 // Filter is an element of Route.Filters or Listener.Filters: an l7.Filter with your own functions, the settings of a
 // stock filter such as [Compress] or [RateLimit], or a [Conditional]. Other types are errors.
 //
-// If several routes share one l7.Filter value, each worker runs its Start, Run and Gauges only once, for the first
-// route.
+// If several routes share one l7.Filter value, each worker runs that filter's Start, Run and Gauges only once, for the
+// first route.
 type Filter interface {
 	// FilterName returns the name of the filter in logs and metrics.
 	FilterName() string
@@ -40,34 +40,35 @@ type Filter interface {
 type Conditional struct {
 	// Filter must not be another Conditional.
 	Filter Filter
-	// When selects the requests that match one of its entries. Default: all requests.
+	// When selects the requests that match any of the listed conditions. Default: all requests.
 	When []Match `key:"when"`
-	// Unless excludes the requests that match one of its entries, even if When selects them.
+	// Unless excludes the requests that match any of the listed conditions, even if When selects those requests.
 	Unless []Match `key:"unless"`
 }
 
 // FilterName implements Filter.
 func (c Conditional) FilterName() string { return c.Filter.FilterName() }
 
-// Values is a condition on a header, a query parameter or a cookie. It holds if any element matches. An element is an
-// exact value, or "~" followed by a regular expression (RE2). So Values{"~"} matches any value. An empty Values
-// requires the name to be absent.
+// Values is a condition on a header, a query parameter or a cookie. The condition is met if any element matches. An
+// element is an exact value, or "~" followed by a regular expression (RE2). So Values{"~"} matches any value. An empty
+// Values requires the header, parameter or cookie to be absent.
 type Values []string
 
 // CheckFunc is a health check. It gets a backend's address, such as "10.0.0.1:80", and returns nil if the backend is
-// healthy. lbctl shows the text of its error, even to users with read-only access.
+// healthy. lbctl shows the text of a returned error, even to users with read-only access.
 //
-// It runs in the supervisor process, for several backends at once, and does not see the workers' variables. Its context
-// ends after Check.Timeout. The check then fails, and so do that backend's later checks until the call has returned. A
-// panic fails the check.
+// The function runs in the supervisor process, for several backends at once, and does not see the workers' variables.
+// After Check.Timeout, ctx ends and the check fails. Later checks of the same backend also fail until the overdue call
+// has returned. A panic fails the check.
 type CheckFunc = func(ctx context.Context, address string) error
 
 // DiscoverFunc finds the backends of a pool. It calls set with the complete list, first immediately and then after each
-// change, and returns when its context ends. On a first start, the daemon waits 2 s for the list; after 10 s, lbctl
-// status reports it as missing. Any goroutine may call set, which does not retain the slice. A list can have up to 10
-// 000 backends, each with an IP address and a port. Other entries are skipped, and lbctl status names them.
+// change, and returns when ctx ends. On a first start, the daemon waits 2 s for the list; after 10 s, lbctl status
+// reports the list as missing. Any goroutine may call set, which does not retain the slice. A list can have up to
+// 10,000 backends, each with an IP address and a port. Other entries are skipped, and lbctl status names them.
 //
-// It runs in the supervisor process, and does not see the workers' variables. If it returns nil, it is called again
-// after 5 s, so a function that polls needs no loop. After an error or a panic, the last list stays in use and lbctl
-// status shows the error. The function is then called again after a pause that grows from 1 s to about 30 s.
+// The function runs in the supervisor process, and does not see the workers' variables. If the function returns nil, it
+// is called again after 5 s, so a function that polls needs no loop. After an error or a panic, the last list stays in
+// use and lbctl status shows the error. The function is then called again after a pause that grows from 1 s to about 30
+// s.
 type DiscoverFunc = func(ctx context.Context, set func([]Backend)) error

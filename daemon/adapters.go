@@ -40,7 +40,7 @@ func (f *supervisorAdapter) Apply(ctx context.Context, u node.Update) error {
 		Drained: u.Drained, State: u.State, Persist: u.Persist, Built: u.Built,
 		BeforeAccept: u.BeforeAccept, Rehearsal: u.Rehearsal,
 		FullState: func() state.State {
-			f.setLast(u) // the monitor reads it for its targets
+			f.setLast(u) // the monitor builds its targets from the update
 			return u.FullState()
 		},
 	}); err != nil || u.Rehearsal {
@@ -87,8 +87,8 @@ type monitor struct {
 	log        *slog.Logger
 }
 
-// Update replaces the targets of changed pools. Their protocol and TLS settings come from the last
-// configuration that the workers applied.
+// Update replaces the targets of changed pools. The targets' protocol and TLS settings come from the last configuration
+// that the workers applied.
 func (m monitor) Update(targets []plan.Target, unchanged map[string]bool) {
 	u := m.supervisor.last()
 	pools := map[string]health.Target{}
@@ -130,7 +130,7 @@ func (m monitor) reach(pool string, u node.Update) health.Target {
 }
 
 // clientTLS returns the TLS settings for probing a pool, which are the same as for requests. If the pool sets no server
-// name, each probe adds one.
+// name, each probe supplies its own.
 func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error) {
 	c := &tls.Config{ServerName: t.ServerName, InsecureSkipVerify: t.Insecure}
 	if !t.Insecure {
@@ -149,7 +149,7 @@ func clientTLS(t *config.ClientTLS, files map[string][]byte) (*tls.Config, error
 	return c, nil
 }
 
-// clusterKeys reads cluster.key_file. It returns nil if that is not set.
+// clusterKeys reads the keys from cluster.key_file. It returns nil if no key file is configured.
 func clusterKeys(c *config.Config, file string) (keys []cluster.Key, err error) {
 	err = c.CheckKeyFile(node.Reader(file), func(text []byte) (err error) {
 		keys, err = cluster.ParseKeys(text)
@@ -163,7 +163,8 @@ func checkKeys(text []byte) error {
 	return err
 }
 
-// ticketSecrets derives the secrets for TLS session tickets from the cluster keys, so they are the same on all nodes.
+// ticketSecrets derives the secrets for TLS session tickets from the cluster keys, so that all nodes have the same
+// secrets.
 func ticketSecrets(keys []cluster.Key) [][]byte {
 	var secrets [][]byte
 	for _, k := range keys {
@@ -206,9 +207,9 @@ func (d *datapath) Apply(s steering.Steering) error {
 	return d.Datapath.Apply(s)
 }
 
-// release removes the listening sockets from the datapath, which stays in the kernel after
-// lbd has exited. Programs that bind the same ports later must get their connections from
-// the kernel.
+// release removes the listening sockets from the datapath, because the datapath stays in the kernel after lbd has
+// exited. If another program later binds the same ports, the kernel must deliver the connections to that program as
+// usual.
 func (d *datapath) release() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -227,7 +228,7 @@ func pathOptions(c *config.Config) l4.Options {
 	return o
 }
 
-// Fastpath returns the mode of the fast path and, if it is limited, the reason.
+// Fastpath returns the mode of the fast path, and the reason for any limitation.
 func (d *datapath) Fastpath() node.Fastpath {
 	r := d.Report()
 	f := node.Fastpath{Mode: string(r.Mode()), Interfaces: map[string]string{}, Problems: r.Problems}

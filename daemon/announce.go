@@ -8,7 +8,7 @@ import (
 )
 
 // openAnnouncer prepares to answer ARP and neighbour discovery for VIPs, starting with the VIPs that the previous
-// process answered for. It returns nil if announce.l2 is not set.
+// process answered for. The result is nil if announce.l2 is not set.
 func (d *daemon) openAnnouncer() *l2.Announcer {
 	held := d.repliesFor()
 	if d.config.Announce.L2 == nil {

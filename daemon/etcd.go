@@ -35,8 +35,8 @@ func (d *daemon) withStore(p handler.Parts) handler.Parts {
 	return p
 }
 
-// giveUpVote hands this node's vote in the store to another node, so that the others keep their quorum after this lbd
-// has stopped. The transfer starts with the drain, so it is usually complete by now.
+// giveUpVote hands this node's vote in the store to another node, so that the remaining nodes keep their quorum after
+// this lbd has stopped. The transfer starts with the drain, so it is usually complete when giveUpVote is called.
 func (d *daemon) giveUpVote(ctx context.Context) {
 	if d.quorum == nil {
 		return

@@ -14,7 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// newExplain returns the command that `lbctl explain -c` runs. It reads and writes the same JSON as the admin API.
+// newExplain returns the command that `lbctl explain -c` runs. The command reads and writes the same JSON as the admin
+// API.
 func newExplain() *cobra.Command {
 	c := &cobra.Command{Use: "explain", Hidden: true, Args: usage(cobra.NoArgs)}
 	file := configFlag(c)
@@ -28,7 +29,7 @@ func newExplain() *cobra.Command {
 			return err
 		}
 		// Errors are ignored, because the user may not be able to read keys and passwords. Routing needs only the
-		// network lists, and ExplainFile fails if one of those is missing.
+		// network lists, and ExplainFile fails if a network list is missing.
 		files, _ := cfg.ReadFiles(config.FileOptions{Read: node.Reader(*file), Filters: stock.Check(filters)})
 		e, err := handler.ExplainFile(cfg, files, q)
 		if errors.As(err, new(*admin.Error)) {

@@ -43,8 +43,8 @@ func (d *daemon) runHealthSharing(ctx context.Context) error {
 	}
 }
 
-// healthFile returns the path of the saved health results. Like the sockets of the workers,
-// they survive this process, but not a reboot.
+// healthFile returns the path of the saved health results. Like the workers' sockets, the file outlasts this process,
+// but not a reboot.
 func healthFile(c *config.Config) string { return filepath.Join(c.Node.RunDir, "health.json") }
 
 func (d *daemon) loadHealthFile() {
@@ -57,9 +57,9 @@ func (d *daemon) loadHealthFile() {
 	}
 }
 
-// healthChanged reports a change in a backend's health. If the backend's role matters (a database primary), the results
-// are saved at once. If the supervisor crashed before saving them, the next one would consider the new primary down and
-// close its connections.
+// healthChanged reports a change in a backend's health. If the backend's role matters, as for a database primary, the
+// results are saved at once. The reason is that a supervisor that restarts with outdated results would consider the new
+// primary down, and close the connections to it.
 func (d *daemon) healthChanged(c health.Change) {
 	if c.To.Fails() {
 		d.node.RefreshNames(c.ID.Pool)
@@ -118,7 +118,7 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 }
 
 // refreshFailingNames resolves the host names again for pools in which requests have failed since the last call. It
-// returns the failure count of each pool that has host names, to be passed to the next call.
+// returns the failure count of each pool that has host names. Pass that result to the next call as before.
 func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64 {
 	now := map[string]uint64{}
 	for _, p := range d.node.Snapshot().Config.Pools {
@@ -143,7 +143,7 @@ func (d *daemon) refreshFailingNames(before map[string]uint64) map[string]uint64
 }
 
 // reportEjections records events for backends that workers have ejected. It also asks the monitor to check those
-// backends, which may turn out to be up.
+// backends, because they may turn out to be up.
 func (d *daemon) reportEjections(was ejections) ejections {
 	if len(was) == 0 && !d.supervisor.HasEjections() {
 		return was
@@ -164,8 +164,8 @@ func (d *daemon) reportEjections(was ejections) ejections {
 // ejections counts, for each backend, the workers that have ejected it.
 type ejections map[lb.BackendID]int
 
-// changes returns the current ejections, and an event for each of these transitions: the first worker ejects a backend,
-// all workers have ejected it, or it has returned in all workers.
+// changes returns the current ejections, and an event for each of these transitions: the first worker has ejected a
+// backend, all workers have ejected the backend, or all workers use the backend again.
 func (was ejections) changes(loads []stats.BackendLoad) (ejections, []lb.Event) {
 	now, events := ejections{}, []lb.Event(nil)
 	for _, b := range loads {

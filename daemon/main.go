@@ -47,8 +47,8 @@ type codedError struct {
 
 func (c codedError) Unwrap() error { return c.error }
 
-// Main runs the program, and exits the process when it ends. The command line accepts the subcommands of lbd, such as
-// run and validate.
+// Main runs the program, and then exits the process. The command line accepts the subcommands of lbd, such as run and
+// validate.
 //
 // A program can define its own flags: call flag.Parse before Main, and put the flags before the subcommand, if any.
 // Other command-line parsers do not work, because the daemon starts its workers with additional arguments.
@@ -85,7 +85,7 @@ func describeSharedConfigErrors(es config.Errors) string {
 	for _, e := range es {
 		switch e.Code {
 		case config.CodeFileRead:
-			text += e.Message + "\n" // contains only a path that was readable before, so it leaks no secret
+			text += e.Message + "\n" // the message leaks no secret, because it contains only a path that was readable before
 		case config.CodeFileContent, config.CodeFilePair:
 		default:
 			advice = documentAdvice
@@ -94,8 +94,8 @@ func describeSharedConfigErrors(es config.Errors) string {
 	return text + advice
 }
 
-// describeError returns the message and the exit code for the error of a command. Only validate and run
-// quote the configuration, because the errors of other commands reach a log.
+// describeError returns the message and the exit code for a command's error. Only the commands validate and run quote
+// the configuration, because other commands' errors end up in a log.
 func describeError(err error, command string) (string, int) {
 	var es config.Errors
 	var c codedError
@@ -167,7 +167,7 @@ func newRoot() *cobra.Command {
 	return root
 }
 
-// usage adds the exit code to errors about arguments.
+// usage wraps an argument check, so that its errors carry the exit code for wrong usage.
 func usage(check cobra.PositionalArgs) cobra.PositionalArgs {
 	return func(c *cobra.Command, args []string) error {
 		if err := check(c, args); err != nil {

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// acceptNegativeSerials lets crypto/x509 read certificates with a negative serial number. Some tools create them, and
-// RFC 5280, section 4.1.2.2, recommends accepting them. The code sets GODEBUG, because a go:debug line would not apply
-// to other programs that call Main. A value that the operator sets in GODEBUG takes precedence.
+// acceptNegativeSerials lets crypto/x509 read certificates with a negative serial number. Some tools create such
+// certificates, and RFC 5280, section 4.1.2.2, recommends accepting them. The code sets GODEBUG, because a go:debug
+// line would not apply to other programs that call Main. A value that the operator sets in GODEBUG takes precedence.
 func acceptNegativeSerials() {
 	const name = "x509negativeserial="
 	if set := os.Getenv("GODEBUG"); !strings.Contains(set, name) {

@@ -52,14 +52,14 @@ func loadState(file string) (*node.State, error) {
 }
 
 // Bounds for retryOpen. If a supervisor is killed between forking a child and the child's exec, the child still holds
-// all descriptors, such as locks and listeners. The kernel then closes them in no particular order, so a listener or
-// another lock may still be busy after the run_dir lock is free.
+// all descriptors, such as locks and listeners. The kernel then closes the descriptors in no particular order, so a
+// listener or another lock may still be busy after the run_dir lock is free.
 const (
 	openAttempts = 50
 	openPause    = 20 * time.Millisecond
 )
 
-// retryOpen calls open again for up to a second, as long as its error matches taken.
+// retryOpen calls open repeatedly for up to a second, as long as open fails with the error taken.
 func retryOpen[T any](open func() (T, error), taken error) (T, error) {
 	for range openAttempts {
 		if v, err := open(); !errors.Is(err, taken) {
@@ -182,8 +182,8 @@ func (d *daemon) acmeOptions(note func(lb.Event)) acme.Options {
 	return o
 }
 
-// listen opens the admin API's listeners. It reuses those of the previous supervisor where possible, so that clients
-// waiting in their queues get a reply.
+// listen opens the admin API's listeners. Where possible it reuses the previous supervisor's listeners, so that clients
+// waiting in the accept queues get a reply.
 func (d *daemon) listen() (err error) {
 	c := d.config.Admin
 	if d.handover != nil {
@@ -195,7 +195,8 @@ func (d *daemon) listen() (err error) {
 			unix.Close(d.handover.Deploy)
 			d.handover.Deploy = 0
 		}
-		// The new address may overlap the old one; if the previous binary is restored, it listens again.
+		// Close the old listener, because the new address may overlap the old address. If the previous binary is
+		// restored, that binary opens a new listener.
 		if d.http == nil && d.handover.HTTP > 0 {
 			unix.Close(d.handover.HTTP)
 			d.handover.HTTP = 0
@@ -224,7 +225,7 @@ func (d *daemon) listen() (err error) {
 	if d.deploy == nil {
 		listenDeploy := func() (net.Listener, error) { return admin.ListenDeploy(admin.DeploySocket(c.Socket), c.DeployGroup) }
 		d.deploy, err = retryOpen(listenDeploy, admin.ErrServed)
-		if err != nil { // without root, only members of the group can use it
+		if err != nil { // unless lbd runs as root, its user must be a member of the group
 			d.log.Warn("there is no socket for admin.deploy_group", "err", err)
 			err = nil
 		}
@@ -270,8 +271,8 @@ func (d *daemon) openDatapath() (*datapath, error) {
 	return &datapath{Datapath: p}, nil
 }
 
-// nodeOptions returns the parts that the node uses. It leaves missing ones unset, because an interface that holds a nil
-// pointer is not nil.
+// nodeOptions returns the parts that the node uses. It leaves the fields for missing parts unset, because an interface
+// that holds a nil pointer is not nil.
 func (d *daemon) nodeOptions(pathless error) node.Options {
 	o := node.Options{
 		State: d.state, Supervisor: d.supervisor, Monitor: monitor{d.monitor, d.supervisor, d.log},
@@ -329,8 +330,8 @@ func listenHTTP(address string) (net.Listener, error) {
 	return nil, fmt.Errorf("admin.http: %w", err)
 }
 
-// watchVIPs checks until ctx ends whether hosts answer ARP and neighbour discovery for the
-// VIPs. It returns nil if netlink is not available.
+// watchVIPs keeps checking, until ctx ends, whether hosts answer ARP and neighbour discovery for the VIPs. The result
+// is nil if netlink is not available.
 func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
 	l, err := l4.NewNeighbourCheck(func() []netip.Addr { return vipsOf(d.node.Snapshot()) })
 	if err != nil {
@@ -341,9 +342,8 @@ func (d *daemon) watchVIPs(ctx context.Context) *l4.NeighbourCheck {
 	return l
 }
 
-// vipsOf returns the VIP addresses for which no node of the cluster answers ARP or neighbour discovery. VIPs that a
-// node does answer for cannot be checked, because this node's kernel would not see the replies from its own BPF
-// programs.
+// vipsOf returns the VIP addresses for which no node of the cluster answers ARP or neighbour discovery. The other VIPs
+// cannot be checked, because this node's kernel would not see the replies from this node's BPF programs.
 func vipsOf(s *node.Snapshot) []netip.Addr {
 	var all []netip.Addr
 	for _, r := range s.Reach {

@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Program is what a Go program adds to the daemon. Its configuration is either Config, or a YAML file that can refer to
-// the entries of Filters, Checks and Discover by name.
+// Program is what a Go program adds to the daemon. The configuration comes either from Config, or from a YAML file that
+// can refer to the entries of Filters, Checks and Discover by name.
 //
 // # Processes
 //
@@ -35,9 +35,10 @@ type Program struct {
 	// Version appears in lbctl status. The default is the VCS revision of the build.
 	Version string
 
-	// Config is the whole configuration. If it is set, the program reads no configuration file, and runs without a
-	// subcommand. To change it without failing a request, rebuild the program and run lbctl upgrade. The lbctl commands
-	// that edit the configuration fail, and a reload only rereads certificates and other referenced files.
+	// Config is the whole configuration. If Config is set, the program reads no configuration file, and runs without a
+	// subcommand. To change the configuration without failing a request, rebuild the program and run lbctl upgrade. The
+	// lbctl commands that edit the configuration fail, and a reload only rereads certificates and other referenced
+	// files.
 	Config *config.Config
 
 	// Filters lists, by name, the filters that a configuration file can use in addition to the stock filters.
@@ -47,32 +48,33 @@ type Program struct {
 	// Discover lists the backend sources that a configuration file can name, as in discover: { func: NAME }.
 	Discover map[string]config.DiscoverFunc
 
-	// Start runs once in each worker, before the filters' Start functions and before the worker gets traffic. If it
-	// returns an error or panics while the program is starting, the program exits with that message. In an upgrade,
-	// lbctl upgrade fails and the old worker keeps serving. In a worker that replaces a crashed one, the supervisor
-	// logs the error and starts another worker.
+	// Start runs once in each worker, before the filters' Start functions and before the worker gets traffic. If Start
+	// returns an error or panics, the effect depends on why the worker was started. At the program's start, the program
+	// exits with that message. In an upgrade, lbctl upgrade fails and the old worker keeps serving. After a worker's
+	// crash, the supervisor logs the error and starts another worker.
 	//
-	// All Start functions share a time limit of 30 s. The context ends only if that limit is exceeded or one of them
-	// fails, so a long-lived client or goroutine may keep using it.
+	// All Start functions share a time limit of 30 s. The context ends only if that limit is exceeded or a Start
+	// function fails, so a long-lived client or goroutine may keep using the context.
 	Start func(context.Context) error
 
-	// Read lists the files and directory trees that workers may read. A worker does not start if one is missing or if
-	// its user lacks permission. For a file that is replaced while the program runs, list its directory.
+	// Read lists the files and directory trees that workers may read. A worker does not start if a listed path is
+	// missing, or if the worker's user may not read it. If a file is replaced while the program runs, list the file's
+	// directory instead.
 	Read []string
 	// Write is like Read, but workers may also create, change and remove files there.
 	Write []string
 	// Exec is like Read, but workers may also start the programs there with os/exec, and signal them. For a script,
-	// list its interpreter as well. A child process runs as the worker's user, and can access the same files and the
-	// system's libraries.
+	// list its interpreter as well. A child process runs as the worker's user, and can access the same files as the
+	// worker, plus the system's libraries.
 	//
-	// Nothing stops the child when the worker exits, and during an upgrade two workers overlap. So check whether it is
-	// already running, or start it under a flock(2) lock on a file in Write. With Exec, workers lose most of their
-	// system call filter: see SECURITY.md.
+	// Nothing stops the child when the worker exits, and during an upgrade two workers overlap. So check whether the
+	// child is already running, or start it under a flock(2) lock on a file in Write. With Exec, workers lose most of
+	// their system call filter: see SECURITY.md.
 	Exec []string
 
 	// Processes is the number of workers, from 1 to 64, if the configuration does not set workers.processes. The
-	// default is one worker, whose threads use all CPUs. With more, the others keep serving while one restarts, but
-	// each has its own variables.
+	// default is one worker, whose threads use all CPUs. Several workers have the advantage that the others keep
+	// serving while one restarts, but they share no variables.
 	Processes int
 	// ClearEnv starts workers in the directory / and with an empty environment, because the environment may hold
 	// secrets that only the supervisor needs. Workers still get the Go runtime's variables, and those that begin with

@@ -21,14 +21,14 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// Main derives these variables from its argument. Nothing reads them before setUp has written them.
+// Main derives these variables from the Program. Nothing reads them before setUp has written them.
 var (
 	thisProgram Program
 	filters     map[string]stock.Builder
 	ownFlags    []string // the arguments that the program parsed itself; they are passed on to each of its processes
 
 	compiled     *render.Document // Program.Config rendered as YAML; nil if a file holds the configuration
-	compiledFile string           // the file name that messages use for it; relative paths are resolved against its directory
+	compiledFile string           // the file name that messages use for compiled; relative paths are resolved against this name's directory
 )
 
 const compiledName = "Program.Config"
@@ -57,8 +57,8 @@ func setUp(p Program) error {
 	return nil
 }
 
-// compile renders Program.Config as YAML, tagged with the executable's device and inode. These identify the build:
-// while a process executes a file, the kernel neither lets the file change nor reuses its inode number.
+// compile renders Program.Config as YAML, tagged with the executable's device and inode numbers. These numbers identify
+// the build, because the kernel neither lets a running executable change nor reuses its inode number.
 func compile(p Program) (err error) {
 	var exe unix.Stat_t
 	if err := unix.Stat("/proc/self/exe", &exe); err != nil {
@@ -89,7 +89,8 @@ func workerLaunch() supervisor.Launch {
 	return l
 }
 
-// originOf returns the source of this program's configuration, together with the functions that validate it.
+// originOf returns the source of this program's configuration, together with the functions that validate the
+// configuration.
 func originOf(file string) node.Origin {
 	o := node.Origin{
 		File: file, Filters: stock.Check(filters), CheckKeys: checkKeys,
@@ -111,8 +112,8 @@ func located(err error) error {
 	return compiled.Locate(err, compiledFile)
 }
 
-// parseAdopted parses the configuration that adopted workers are running. If another build rendered it, its filters are
-// not checked, because their references mean nothing in this build.
+// parseAdopted parses the configuration that adopted workers are running. If another build rendered the configuration,
+// the filters are not checked, because that build's references to filters mean nothing in this build.
 func parseAdopted(file string, text []byte) (*config.Config, error) {
 	if compiled != nil && !compiled.Owns(text) {
 		return config.Parse(text, config.Options{File: file})
@@ -124,8 +125,8 @@ var errForeignConfig = errors.New("the worker's Program.Config has different fil
 	"main must build the same routes in each process, in the same order, which a range over a map does not; " +
 	"if main reads them from data that has changed, run `lbctl upgrade`")
 
-// parseInWorker parses a configuration in a worker. It rejects a Program.Config that was rendered for different
-// functions, because its references would select the wrong filters.
+// parseInWorker parses a configuration in a worker. It rejects a Program.Config that was rendered for a different set
+// of Go functions, because the references in the rendered text would select the wrong filters.
 func parseInWorker(file string, text []byte, previous *config.Config) (*config.Config, error) {
 	if compiled != nil && !compiled.Owns(text) {
 		return nil, errForeignConfig

@@ -76,7 +76,8 @@ func hasReadyWorker(s *node.Snapshot) bool {
 	return slices.ContainsFunc(s.Workers, func(w api.Worker) bool { return w.State == "ready" })
 }
 
-// detached returns why an interface lacks the XDP program that the configuration asks for, or "" if none lacks it.
+// detached returns why an interface lacks the XDP program that the configuration asks for, or "" if every interface has
+// the program.
 func (d *daemon) detached(f node.Fastpath) string {
 	if d.config.Fastpath.Mode == lb.FastpathOff || len(f.Interfaces) == 0 || f.Mode != string(lb.FastpathOff) {
 		return ""
@@ -84,7 +85,8 @@ func (d *daemon) detached(f node.Fastpath) string {
 	return f.Reason
 }
 
-// downPeers returns the peers to which the fast path cannot forward packets. A node without XDP forwards none.
+// downPeers returns the peers to which the fast path cannot forward packets. A node without XDP forwards no packets at
+// all.
 func (d *daemon) downPeers() []netip.Addr {
 	if d.datapath == nil || !d.node.Snapshot().Fastpath.Forwards() {
 		return nil

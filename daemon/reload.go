@@ -62,7 +62,7 @@ therefore fails in that case.`,
 }
 
 // adminSocket returns the admin socket of the lbd that runs with this configuration file, and any error in the file. If
-// the file is invalid, it tries the node's settings alone, and then the defaults.
+// the file is invalid, adminSocket tries to parse only the node's settings, and finally falls back to the defaults.
 func adminSocket(file string) (socket string, rejected error) {
 	_, text, rejected := originOf(file).Parse()
 	for _, settings := range [][]byte{text, config.Settings(text), nil} { // nil selects the defaults
@@ -115,8 +115,8 @@ func (d *daemon) reload(ctx context.Context, a api.ChangeOptions) (api.ChangeRes
 	return done, nil
 }
 
-// runningProgram opens the binary of this process. A reload must not start a different version that has since been
-// installed at the same path.
+// runningProgram opens the binary of this process. It avoids the binary's path, because a reload must not start a
+// different version that has since been installed there.
 func runningProgram() (*os.File, error) { return os.Open("/proc/self/exe") }
 
 // continueReload prepares the state for a supervisor that was started by a reload, or that was restored after such a

@@ -11,8 +11,8 @@ import (
 )
 
 // An upgrade or restart of the supervisor must not end the BGP sessions, because the routers would then send the
-// traffic to other nodes. So the next binary inherits the connections and their state. In an upgrade, both travel in
-// the handover. In `systemctl restart`, systemd stores the connections and a file holds the state.
+// traffic to other nodes. So the next binary inherits the TCP connections and the session state. In an upgrade, the
+// handover carries both. In `systemctl restart`, systemd stores the connections and a file holds the state.
 
 // connections returns the descriptors of the sessions.
 func (h *handover) connections() (fds []int) {
@@ -53,8 +53,8 @@ func (d *daemon) sessionsFile() string {
 	return filepath.Join(d.config.Node.RunDir, "sessions.json")
 }
 
-// storeSessions lets systemd store the connections during a restart. If that fails, they close,
-// and the next supervisor connects again.
+// storeSessions lets systemd store the BGP connections during a restart. If storing fails, the connections close, and
+// the next supervisor connects again.
 func (d *daemon) storeSessions(all []bgp.Handover) {
 	text, err := json.Marshal(all)
 	if err == nil {
@@ -74,8 +74,8 @@ func (d *daemon) storeSessions(all []bgp.Handover) {
 	}
 }
 
-// takeSessions returns the sessions that storeSessions saved. It removes the file, because the state in it would be
-// stale for any later connection.
+// takeSessions returns the sessions that storeSessions saved. It removes the sessions file, because the saved state
+// would be stale for any later connection.
 func (d *daemon) takeSessions() (all []bgp.Handover) {
 	text, err := os.ReadFile(d.sessionsFile())
 	if err != nil {
@@ -87,7 +87,7 @@ func (d *daemon) takeSessions() (all []bgp.Handover) {
 	}
 	for i := range all {
 		name := storedName("bgp", all[i].Peer.String())
-		all[i].Socket = d.storedSockets[name] // 0 if systemd has not stored it
+		all[i].Socket = d.storedSockets[name] // 0 if systemd has not stored the socket
 		if all[i].Socket > 0 {
 			delete(d.storedSockets, name)
 			_ = notify("FDSTOREREMOVE=1\nFDNAME=" + name)

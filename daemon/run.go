@@ -65,7 +65,7 @@ type daemon struct {
 	level      slog.LevelVar // the log level
 	state      *node.State
 	supervisor *supervisorAdapter
-	datapath   *datapath     // nil if it could not be opened
+	datapath   *datapath     // nil if the datapath could not be opened
 	announcer  *l2.Announcer // nil without announce.l2
 	monitor    *health.Monitor
 	paths      l4.PathProber // probes service paths for the monitor
@@ -73,7 +73,7 @@ type daemon struct {
 	interfaces *netdev.Monitor // nil if the node has to poll for address changes
 	acme       *acme.Manager
 	cluster    *cluster.Cluster       // nil on a standalone node
-	external   *sharedconfig.External // the etcd in cluster.store; nil if that is not set
+	external   *sharedconfig.External // client for the etcd in cluster.store; nil without that setting
 	readiness  *readiness.Controller  // nil on a standalone node
 	quorum     *etcdmember.Manager    // the embedded store; nil on a standalone node or with cluster.store
 	uplink     *readiness.Prober      // probes the uplink for readiness
@@ -82,12 +82,13 @@ type daemon struct {
 	node       *node.Node
 	audit      *admin.AuditLog
 	socket     net.Listener // admin.socket
-	http       net.Listener // admin.http; nil if that is not set
+	http       net.Listener // admin.http; nil without that setting
 
-	// roleChanged signals that a backend whose role matters has a new result, which must be saved at once.
+	// roleChanged signals a new health result for a backend whose role matters, such as a database primary. The result
+	// must be saved at once.
 	roleChanged chan struct{}
 
-	readOnly net.Listener // admin.read_only_socket; nil if that is not set
+	readOnly net.Listener // admin.read_only_socket; nil without that setting
 	deploy   net.Listener // the socket for admin.deploy_group, or nil
 
 	storedSockets storedSockets // sockets that systemd kept after the previous supervisor died
@@ -102,7 +103,7 @@ type daemon struct {
 	adminClosed   chan struct{}                     // closed when this program accepts no more commands
 	keptListeners struct{ admin, http, deploy int } // descriptors for a successor
 
-	// datapathTime is how long it took to open the datapath. The kernel's verifier accounts for most of it.
+	// datapathTime is how long the datapath took to open. The kernel's verifier accounts for most of this time.
 	datapathTime time.Duration
 
 	triesAgain  bool // the start has failed, and another attempt follows
@@ -128,13 +129,12 @@ func run(file string) error {
 			default: // the queue is full
 			}
 		}
-		previous.Signals = nil // revert adds those that are still queued
+		previous.Signals = nil // revert adds the signals that are still queued
 	}
 	return previous.revert(located(start(file, previous, signals)), signals)
 }
 
-// start opens all parts and serves. If it fails before the node serves, the caller restores
-// the previous binary.
+// start opens all parts and serves. If start fails before the node serves, the caller restores the previous binary.
 func start(file string, previous *handover, signals chan os.Signal) error {
 	if _, err := stopTimeout(); err != nil {
 		return err
@@ -200,19 +200,19 @@ func startWith(state *node.State, file, binary string, previous *handover, signa
 		}
 		return err
 	}
-	d.state.Close() // the successor needs its lock
+	d.state.Close() // the successor needs the lock on the state
 	return d.handOver(next)
 }
 
-// mayFallBack reports whether a failed start gets a second attempt. In an upgrade, the previous binary is restored
-// instead.
+// mayFallBack reports whether a failed start gets a second attempt. An upgrade gets none, because the previous binary
+// is restored instead.
 func (d *daemon) mayFallBack(err error) bool {
 	_, isLocked := errors.AsType[*supervisor.LockedError](err)
 	return err != nil && !isLocked && !d.handover.revocable() && d.state.CanFallBack()
 }
 
-// serve runs until a signal ends it, the first configuration fails, or an upgrade replaces this program. In the last
-// case it returns the successor.
+// serve runs until a signal ends lbd, the first configuration fails, or an upgrade replaces this program. After an
+// upgrade, serve returns the successor.
 func (d *daemon) serve() (next *successor, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -238,7 +238,7 @@ func (d *daemon) serve() (next *successor, err error) {
 	d.triesAgain = d.mayFallBack(err)
 	if signalled {
 		if d.handover != nil {
-			d.handover.terminating.Store(true) // if the drain hangs and the previous binary is restored, that must exit too
+			d.handover.terminating.Store(true) // if the drain hangs and the previous binary is restored, that binary must exit too
 		}
 		d.workersStay = d.prepareRestart(ctx)
 	}
@@ -262,7 +262,7 @@ func (d *daemon) serve() (next *successor, err error) {
 	cancel()
 	d.awaitParts()
 	if signalled && !d.workersStay {
-		_ = d.replyFor(nil) // no worker is left to serve the VIPs; if this fails, the next start clears them
+		_ = d.replyFor(nil) // no worker is left to serve the VIPs; if this call fails, the next start clears the VIPs
 	}
 	d.close()
 	return next, err
@@ -270,7 +270,7 @@ func (d *daemon) serve() (next *successor, err error) {
 
 // awaitParts stops accepting commands, and waits for all parts to finish. Their context has already ended.
 func (d *daemon) awaitParts() {
-	_ = d.socket.Close() // its server closes it as well, but later
+	_ = d.socket.Close() // the admin server also closes the socket, but later
 	close(d.adminClosed)
 	d.work.Wait()
 }
@@ -317,7 +317,8 @@ func (d *daemon) runShared(ctx context.Context) {
 	d.run("certificates", func() error { return d.acme.Run(ctx) })
 }
 
-// run starts a part that ends with its context. If the part fails, the error is logged and the other parts continue.
+// run starts a part in the background. The part must end when its context does. If the part fails, the error is logged
+// and the other parts continue.
 func (d *daemon) run(what string, f func() error) {
 	d.work.Go(func() {
 		if err := f(); err != nil {

@@ -29,8 +29,8 @@ func (d *daemon) probePath(ctx context.Context, path steering.BackendPath) (deta
 	return detail, err
 }
 
-// endsAtXDP reports whether the backend is itself a node. Such a path cannot be probed, because that node's XDP program
-// would forward the probe to an arbitrary backend.
+// endsAtXDP reports whether the backend is itself a node. The path to such a backend cannot be probed, because that
+// node's XDP program would forward the probe to an arbitrary backend.
 func endsAtXDP(path steering.BackendPath, peers []api.Peer) bool {
 	return path.Forward == "l2" && slices.ContainsFunc(peers, func(p api.Peer) bool { return p.Address == path.Backend.Addr() })
 }

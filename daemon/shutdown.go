@@ -32,7 +32,7 @@ func (d *daemon) requestExit() {
 }
 
 // stopTimeoutVariable names the environment variable that limits how long a stop takes, regardless of drain.timeout.
-// The container image sets it, because container engines kill a process 10 s after signalling it.
+// The container image sets the variable, because container engines kill a process 10 s after asking it to stop.
 const stopTimeoutVariable = "LBD_STOP_TIMEOUT"
 
 // stopTimeout returns the value of stopTimeoutVariable, or 0 if there is no bound.
@@ -53,8 +53,8 @@ func withLimit(ctx context.Context, limit time.Duration) (context.Context, conte
 	return context.WithTimeout(ctx, limit)
 }
 
-// drainAndStop drains and ends the workers. A second signal ends the drain. stopNode is
-// called before the sockets close, so that the node steers no packets to them.
+// drainAndStop drains and ends the workers. A second signal cuts the drain short. stopNode is called before the
+// listening sockets close, so that the node steers no packets to closed sockets.
 func (d *daemon) drainAndStop(stopNode func()) error {
 	_ = notify("STOPPING=1")
 	limit, _ := stopTimeout() // start has validated the variable
@@ -85,9 +85,9 @@ func (d *daemon) drainAndStop(stopNode func()) error {
 // leaveTimeout bounds the announcement to peers that this node leaves.
 const leaveTimeout = 2 * time.Second
 
-// drainConnections moves new connections to other nodes before the listeners close, and waits until the open ones end.
-// A standalone node only marks the workers as draining, because no other node can accept its connections. The wait
-// lasts at most limit; 0 means no limit.
+// drainConnections moves new connections to other nodes before the listeners close, and waits until the open
+// connections end. A standalone node only marks the workers as draining, because no other node can accept its
+// connections. The wait lasts at most limit; 0 means no limit.
 func (d *daemon) drainConnections(ctx context.Context, limit time.Duration) {
 	select {
 	case <-d.node.Serving():
@@ -117,7 +117,7 @@ func (d *daemon) drainConnections(ctx context.Context, limit time.Duration) {
 // close releases everything. Workers that were not shut down keep serving.
 func (d *daemon) close() {
 	if d.supervisor != nil {
-		_ = d.supervisor.Close() // first, because a change in progress may still use the other parts
+		_ = d.supervisor.Close() // close the supervisor first, because a change in progress may still use the other parts
 	}
 	if d.discovery != nil {
 		d.discovery.Close()

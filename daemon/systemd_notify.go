@@ -46,8 +46,8 @@ func notify(state string, fds ...int) error {
 	}
 }
 
-// notifyUntilSent repeats a message that must not be lost, until systemd has accepted it or
-// ctx ends.
+// notifyUntilSent resends a message until systemd has accepted it or ctx ends. Use it for messages that must not be
+// lost.
 func notifyUntilSent(ctx context.Context, state string) {
 	for ctx.Err() == nil && errors.Is(notify(state), unix.EAGAIN) {
 	}
@@ -129,14 +129,13 @@ func (s storedSockets) drop() {
 	clear(s)
 }
 
-// storedName returns the name under which systemd stores a descriptor. It has no colons, because they separate the
-// names in LISTEN_FDNAMES.
+// storedName returns the name under which systemd stores a descriptor. The name contains no colon, because colons
+// separate the names in LISTEN_FDNAMES.
 func storedName(kind, address string) string {
 	return kind + "=" + strings.ReplaceAll(address, ":", "_")
 }
 
-// storeSockets lets systemd store the admin listeners for the next supervisor, in case this
-// one dies.
+// storeSockets lets systemd store the admin listeners for the next supervisor, in case the current supervisor dies.
 func (d *daemon) storeSockets() {
 	for kind, l := range d.adminListeners() {
 		fd, err := duplicate(l)
@@ -148,8 +147,8 @@ func (d *daemon) storeSockets() {
 	}
 }
 
-// removeStoredSockets removes the listeners from systemd before this supervisor exits, so
-// that no client waits for a reply.
+// removeStoredSockets removes the listeners from systemd before this supervisor exits. If systemd kept them open,
+// clients would connect and wait in vain for a reply.
 func (d *daemon) removeStoredSockets() {
 	for kind := range d.adminListeners() {
 		_ = notify("FDSTOREREMOVE=1\nFDNAME=" + storedName(kind, d.address(kind)))

@@ -55,8 +55,8 @@ func ownUnit() string {
 	return "lbd.service"
 }
 
-// prepareRestart reloads the file and replaces the workers if systemd is about to start the next supervisor. If that
-// fails, the current workers continue, and the next supervisor reports the same error.
+// prepareRestart reloads the file and replaces the workers if systemd is about to start the next supervisor. If either
+// step fails, the current workers continue, and the next supervisor reports the same error.
 func (d *daemon) prepareRestart(ctx context.Context) bool {
 	if !isSystemdRestart(ctx) {
 		return false
@@ -82,9 +82,9 @@ func (d *daemon) prepareRestart(ctx context.Context) bool {
 	return true
 }
 
-// renewWorkers replaces the workers for a restart. It leaves the job to the next supervisor if the workers need
-// something that only that supervisor has: the new Program.Config, or the new environment, which systemd rereads on a
-// restart.
+// renewWorkers replaces the workers for a restart. It leaves that job to the next supervisor if the workers need the
+// new Program.Config or the new environment. Only the next supervisor has these, because systemd rereads the
+// environment on a restart.
 func (d *daemon) renewWorkers(ctx context.Context) error {
 	if compiled != nil || !thisProgram.ClearEnv {
 		return os.WriteFile(d.renewalFile(), nil, 0o600)

@@ -32,8 +32,8 @@ func (d *daemon) runTimeline(ctx context.Context) *handler.Timeline {
 	return r
 }
 
-// editAtStart describes the configuration change, if any, that took effect when this supervisor started. This happens
-// in a reload that needs new processes.
+// editAtStart describes the configuration change, if any, that took effect when this supervisor started. Such a change
+// comes from a reload that needs new processes.
 func (d *daemon) editAtStart() (generation string, edits map[string]verdict.Edit) {
 	generation = d.node.Snapshot().Generation.String()
 	before := d.state.Replaced()

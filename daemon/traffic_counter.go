@@ -21,8 +21,7 @@ func (d *daemon) runTraffic(ctx context.Context) error {
 	}
 }
 
-// idlePoolsEvery applies while a node receives no SYNs. It is how often the node then sums the pool counters that its
-// workers last reported.
+// idlePoolsEvery is how often a node that receives no SYNs sums the pool counters that its workers last reported.
 const idlePoolsEvery = 2 * time.Second
 
 // trafficCounter combines the fast path's SYN counts with the workers' counters.
@@ -79,8 +78,8 @@ func (c *trafficCounter) takePools(loads []stats.BackendLoad) map[string]readine
 	return grown
 }
 
-// addNATFlows counts completed handshakes of NAT services as successes for their pool. The fast path counts them by
-// VIP, so this works only if all NAT services on the VIP use the same pool.
+// addNATFlows counts the completed handshakes of a NAT service as successes for the service's pool. The fast path
+// counts handshakes by VIP, so the pool is known only if all NAT services on the VIP use the same pool.
 func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 	pools, mixed := map[netip.Addr]string{}, map[netip.Addr]bool{}
 	for _, service := range s.Config.Services {
@@ -98,9 +97,9 @@ func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 	}
 }
 
-// addAccepted adds to counts the connections that the workers have accepted. It removes draining listeners from counts,
-// because they are not expected to accept any. While no worker responds, it removes all listeners: the kernel then
-// still completes handshakes, but nobody counts the accepted connections.
+// addAccepted adds the connections that the workers have accepted to counts. It removes draining listeners from counts,
+// because those listeners are not expected to accept connections. While no worker responds, it removes all listeners,
+// because the kernel then still completes handshakes, but nobody counts the accepted connections.
 func (c *trafficCounter) addAccepted(counts map[netip.AddrPort]steering.Handshakes, samples []stats.Sample, s *node.Snapshot) {
 	before := c.accepted
 	c.accepted = acceptedByListener(samples)

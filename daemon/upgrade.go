@@ -32,8 +32,8 @@ import (
 // preflightTimeout bounds how long a binary may take to describe itself.
 const preflightTimeout = 10 * time.Second
 
-// preflightReply describes a binary to the supervisor that it would replace. The command
-// and the meaning of these fields are the same in every version.
+// preflightReply is how a new binary describes itself to the running supervisor. The preflight command and the meaning
+// of these fields are the same in every version.
 type preflightReply struct {
 	Version  string `json:"version"`
 	Handover int    `json:"handover"`
@@ -45,8 +45,8 @@ type preflightReply struct {
 	Fixed  map[string]string `json:"fixed,omitempty"` // see fixedSettings; only with a Program.Config
 }
 
-// fixedSettings returns the settings that an upgrade cannot change, because a supervisor needs them to find the
-// previous one's workers and state. It returns nil without a Program.Config.
+// fixedSettings returns the settings that an upgrade cannot change, because the new supervisor needs them to find the
+// previous supervisor's workers and state. The result is nil without a Program.Config.
 func fixedSettings(c *config.Config) map[string]string {
 	if compiled == nil {
 		return nil
@@ -62,8 +62,8 @@ var (
 	errFixed     = errors.New("the change needs a restart")
 )
 
-// newPreflight returns the command that the running supervisor executes with the next
-// binary.
+// newPreflight returns the preflight command. Before an upgrade, the running supervisor starts the next binary with
+// this command.
 func newPreflight() *cobra.Command {
 	c := &cobra.Command{Use: "preflight", Hidden: true, Args: usage(cobra.NoArgs)}
 	file := c.Flags().StringP("config", "c", "", "")
@@ -91,15 +91,14 @@ func newPreflight() *cobra.Command {
 	return c
 }
 
-// preflight runs a new binary and stores its self-description in reply. It returns an error if the binary cannot
-// replace this supervisor.
+// preflight runs a new binary and stores that binary's self-description in reply. preflight returns an error if the
+// binary cannot replace this supervisor.
 func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflightReply) error {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	c := exec.CommandContext(ctx, "/proc/self/fd/3", slices.Concat(ownFlags, []string{"preflight", "-c", d.file})...)
-	c.ExtraFiles = []*os.File{program} // descriptor 3 of the child; the interpreter of a script also reads it
-	// After the time limit, the child processes of the binary must end as well, because
-	// they can hold its output open.
+	c.ExtraFiles = []*os.File{program} // descriptor 3 in the child; if the program is a script, its interpreter reads the script from there
+	// After the time limit, the binary's child processes must end as well, because they can hold the output pipe open.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	c.WaitDelay = time.Second
@@ -124,7 +123,8 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
 	}
 	fixed := fixedSettings(d.config)
-	for _, field := range slices.Backward(slices.Sorted(maps.Keys(fixed))) { // Node.* first, because the other defaults derive from them
+	// Node.* first, because the defaults of the other settings derive from those fields.
+	for _, field := range slices.Backward(slices.Sorted(maps.Keys(fixed))) {
 		if reply.Fixed[field] != fixed[field] {
 			return fmt.Errorf("its Config.%s is %q instead of %q, so %w", field, reply.Fixed[field], fixed[field], errFixed)
 		}
@@ -137,7 +137,7 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 	return nil
 }
 
-// outputError is the failure of a new binary together with its output, which may quote the configuration.
+// outputError holds a new binary's error and its output. The output may quote the configuration.
 type outputError struct {
 	error
 	text string
@@ -208,8 +208,7 @@ func (d *daemon) upgradeWorkers(ctx context.Context, program *os.File, l supervi
 	return err
 }
 
-// upgradeAwaits returns what the upgrade is still waiting for, or "". It refers to the upgrade that started this
-// supervisor.
+// upgradeAwaits returns what the upgrade that started this supervisor is still waiting for, or "".
 func (d *daemon) upgradeAwaits() string {
 	if what := d.awaits.Load(); what != nil {
 		return *what

@@ -31,10 +31,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// An upgrade of the supervisor executes the next binary in its place. The process keeps
-// its PID, so systemd notices nothing. The new supervisor finds workers, sockets and
-// configuration as after a crash. A handover passes the remaining state, which exists only
-// in a running supervisor.
+// To upgrade, the supervisor replaces itself with the next binary by exec. The process keeps its PID, so systemd
+// notices nothing. The new supervisor finds the workers, sockets and configuration in the same way as after a crash. A
+// handover passes the remaining state, which exists only in a running supervisor.
 //
 // Four safeguards protect against a faulty binary, listed from the cheapest to the most expensive:
 //   - A preflight checks that the binary starts, reads the configuration file and supports the same protocol versions.
@@ -56,8 +55,8 @@ const (
 	mainTimeout    = 5 * time.Second  // for telling systemd the new main PID
 )
 
-// handover is the state that a supervisor passes to the binary that replaces it. Listeners,
-// binaries and pipes are file descriptors.
+// handover is the state that a supervisor passes to its successor. The fields for listeners, binaries and pipes hold
+// file descriptor numbers.
 type handover struct {
 	Version int             `json:"version"`
 	From    string          `json:"from"`              // version of the previous lbd
@@ -123,8 +122,7 @@ func (h *handover) descriptors() []int {
 	return fds
 }
 
-// inheritListener returns an inherited listener if the configuration still has its address,
-// else nil.
+// inheritListener returns the inherited listener fd if the configured address is unchanged, and nil otherwise.
 func inheritListener(fd int, was, want string) net.Listener {
 	if fd <= 0 || was != want {
 		return nil
@@ -176,8 +174,8 @@ func (h *handover) revocable() bool {
 	return h != nil && h.Old > 0 && h.Failure == "" && !h.confirmed.Load()
 }
 
-// revert executes the previous binary again, and passes it the signals that were not handled. It returns only if there
-// is no previous binary to restore, or if the exec fails. The returned error then wraps the original failure.
+// revert executes the previous binary again, and passes the unhandled signals to that binary. revert returns only if
+// there is no previous binary to restore, or if the exec fails. The returned error then wraps the original failure.
 func (h *handover) revert(why error, missed chan os.Signal) error {
 	if why == nil || !h.revocable() {
 		return why
@@ -200,9 +198,9 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 // execute replaces this process. The successor gets the signals that were not handled.
 //
 // SIGUSR1 and SIGUSR2 stay blocked until the successor has installed its handlers. Blocking does not work for SIGHUP,
-// SIGINT and SIGTERM: the Go runtime unblocks them before the handlers exist, so they would end the process. SIGHUP and
-// SIGINT are therefore ignored in the meantime. No reload is lost, because the successor reads the file afterwards. If
-// SIGTERM ends the process, the guard deals with it.
+// SIGINT and SIGTERM, because the Go runtime unblocks them before the handlers exist, and they would then end the
+// process. SIGHUP and SIGINT are therefore ignored in the meantime. No reload is lost, because the successor reads the
+// configuration file afterwards. If SIGTERM ends the process, the guard handles that case.
 func (h *handover) execute(path string, missed chan os.Signal) error {
 	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
@@ -223,14 +221,14 @@ func (h *handover) execute(path string, missed chan os.Signal) error {
 	return fmt.Errorf("execute %s: %w", path, err)
 }
 
-// ignoreSignal makes the kernel discard a signal, even after an exec, and returns a function that restores its handler.
-// signal.Ignore cannot be used: the Go runtime ends the process if another thread is entering the handler at that
-// moment.
+// ignoreSignal makes the kernel discard a signal, even after an exec, and returns a function that restores the signal's
+// handler. signal.Ignore cannot be used, because the Go runtime ends the process if another thread is entering the
+// handler at that moment.
 func ignoreSignal(s syscall.Signal) (restore func()) {
 	const sigIgn, maskBytes = 1, 8
 	type action struct{ handler, flags, restorer, mask uint64 } // the layout for rt_sigaction(2) on amd64 and arm64
 	swap := func(to action) (old action) {
-		// It fails only for an invalid signal or address.
+		// The system call fails only for an invalid signal or address.
 		_, _, _ = unix.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(s), uintptr(unsafe.Pointer(&to)),
 			uintptr(unsafe.Pointer(&old)), maskBytes, 0, 0)
 		return old
@@ -243,7 +241,7 @@ func ignoreSignal(s syscall.Signal) (restore func()) {
 // them would end the process.
 var supervisorSignals = []os.Signal{unix.SIGHUP, unix.SIGTERM, unix.SIGINT, unix.SIGUSR1, unix.SIGUSR2}
 
-// blockSignals blocks supervisorSignals on this thread, the only one that survives an exec.
+// blockSignals blocks supervisorSignals on the calling thread, because no other thread survives an exec.
 func blockSignals() {
 	var set unix.Sigset_t
 	for _, s := range supervisorSignals {
@@ -257,9 +255,9 @@ func blockSignals() {
 const signalTimeout = time.Second
 
 // pendingSignals returns the signals that this process has received but not handled. The Go runtime delivers signals in
-// batches, and late on a busy host. To flush them, the process sends itself SIGWINCH twice. When the first SIGWINCH
-// arrives, all earlier batches have been delivered. When the second arrives, the batch that contained the first is
-// complete too.
+// batches, which arrive late on a busy host. To flush the batches, the process sends itself SIGWINCH twice. When the
+// first SIGWINCH arrives, all earlier batches have been delivered. When the second SIGWINCH arrives, the batch that
+// contained the first is complete too.
 func pendingSignals(missed <-chan os.Signal) (all []int) {
 	if missed == nil {
 		return nil
@@ -284,8 +282,8 @@ func pendingSignals(missed <-chan os.Signal) (all []int) {
 	}
 }
 
-// awaitServing confirms the handover when the node serves, or reverts it after
-// serveTimeout.
+// awaitServing confirms the handover when the node serves. If the node does not serve within serveTimeout, the handover
+// is reverted.
 func (d *daemon) awaitServing(ctx context.Context) {
 	defer close(d.handedOver)
 	var err error
@@ -338,8 +336,8 @@ func (h *handover) upgradeFailure() string {
 	return fmt.Sprintf("the supervisor of %s was not ready, so the old one continues: %s", h.Tried, h.Failure)
 }
 
-// problems reports a reverted upgrade in the status. The upgrade request itself succeeded, because it is answered
-// before the successor starts.
+// problems reports a reverted upgrade in the status. The reply to the upgrade request could not report the failure,
+// because that reply is sent before the successor starts.
 func (h *handover) problems() []api.Problem {
 	if h == nil || h.Failure == "" || h.Reload != nil {
 		return nil
@@ -365,8 +363,8 @@ func (d *daemon) handOver(to *successor) error {
 		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http,
 		Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
 		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
-		// The successor must load the BPF programs and parse both the file and the workers' configuration, and the
-		// workers must build it.
+		// The successor must load the BPF programs, and parse both the file and the workers' configuration. The workers
+		// must then build the configuration.
 		Extra: 3 * (d.datapathTime + d.supervisor.BuildTime()),
 	}
 	h.Reload, h.EmptyCache = to.reload, to.emptyCache
@@ -386,8 +384,7 @@ func (d *daemon) handOver(to *successor) error {
 	return h.revert(why, d.signals)
 }
 
-// keepListeners duplicates the admin listeners, so that they stay open when their servers
-// end.
+// keepListeners duplicates the admin listeners, so that the sockets stay open when the admin servers stop.
 func (d *daemon) keepListeners() (err error) {
 	d.keptListeners.admin, err = duplicate(d.socket)
 	if err != nil {
@@ -506,8 +503,8 @@ func guard(args []string) int {
 	return exitError
 }
 
-// terminated reports whether SIGTERM ended a process. Linux reports this since 6.15, once the parent has waited for the
-// process.
+// terminated reports whether SIGTERM ended a process. Linux 6.15 and later provide this information, once the parent
+// has waited for the process.
 func terminated(pidfd int) bool {
 	info := unix.PidfdInfo{Mask: unix.PIDFD_INFO_EXIT}
 	if unix.IoctlPidfdInfo(pidfd, &info) != nil || info.Mask&unix.PIDFD_INFO_EXIT == 0 {
@@ -516,12 +513,12 @@ func terminated(pidfd int) bool {
 	return unix.WaitStatus(info.Exit_code).Signal() == unix.SIGTERM
 }
 
-// restartGrace is how long the guard waits for systemd to restart lbd before it takes over itself. The workers keep
-// serving in the meantime.
+// restartGrace is how long the guard waits for systemd to restart lbd. After that time, the guard takes over. The
+// workers keep serving in the meantime.
 const restartGrace = 1500 * time.Millisecond
 
-// otherSupervisorStarted reports whether a new supervisor has started, that is, one whose PID differs from the given
-// one. It tries to take the lock only at the end, so as not to block a supervisor that is starting.
+// otherSupervisorStarted reports whether a supervisor with a PID other than was has started. The function tries the
+// supervisor's lock only at the end, so as not to block a supervisor that is starting.
 func otherSupervisorStarted(dir string, was int) bool {
 	for end := time.Now().Add(restartGrace); time.Now().Before(end); time.Sleep(restartGrace / 30) {
 		if pid := supervisor.LockedBy(dir); pid != 0 && pid != was {

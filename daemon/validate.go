@@ -66,7 +66,7 @@ func newValidate() *cobra.Command {
 	return c
 }
 
-// parseFile reads and parses a file with those that it includes.
+// parseFile reads and parses a configuration file, together with the files that it includes.
 func parseFile(file string) (*config.Config, error) {
 	c, text, err := originOf(file).Parse()
 	if err != nil {
@@ -79,7 +79,7 @@ func parseFile(file string) (*config.Config, error) {
 }
 
 // printNotes prints the configuration's notes at a start or reload. If the output may be a log that must not quote the
-// file, it prints only their positions.
+// file, only the positions of the notes are printed.
 func printNotes(notes config.Errors) {
 	switch {
 	case len(notes) == 0:
@@ -92,8 +92,8 @@ func printNotes(notes config.Errors) {
 	}
 }
 
-// checkFiles reads and checks the files that a configuration refers to. With skipMissing, it treats files that do not
-// exist as empty, and returns their names in missing.
+// checkFiles reads and checks the files that a configuration refers to. If skipMissing is set, files that do not exist
+// are treated as empty, and their names are returned in missing.
 func checkFiles(c *config.Config, file string, skipMissing bool) (files map[string][]byte, missing []string, err error) {
 	skipped := map[string][]byte{}
 	read := func(name string) ([]byte, error) {
@@ -113,7 +113,8 @@ func checkFiles(c *config.Config, file string, skipMissing bool) (files map[stri
 	return files, missing, err
 }
 
-// checkFolders checks the folders that routes serve. With skipMissing, it returns those that do not exist.
+// checkFolders checks the folders that routes serve. If skipMissing is set, the folders that do not exist are returned
+// in missing.
 func checkFolders(c *config.Config, file string, skipMissing bool) (missing []string, err error) {
 	var errs config.Errors
 	for _, p := range supervisor.SurveyFolders(folders.NewPolicy(c, file), c.Workers.User).Problems {
@@ -129,8 +130,8 @@ func checkFolders(c *config.Config, file string, skipMissing bool) (missing []st
 	return missing, nil
 }
 
-// contentsOf summarises how many objects of each kind a configuration has. It omits services if there are none, and
-// listeners and routes if there are only services.
+// contentsOf summarises how many objects of each kind a configuration has. The summary omits services if there are
+// none. It omits listeners and routes if the configuration has only services.
 func contentsOf(c *config.Config) string {
 	var parts []string
 	if len(c.Services) == 0 || len(c.Listeners)+len(c.Routes) > 0 {
@@ -147,7 +148,7 @@ func parse(file string, text []byte) (*config.Config, error) {
 	return parseAfter(file, text, nil)
 }
 
-// parseAfter is parse for a text that may share routes with the previous configuration.
+// parseAfter is like parse, for a text that may share routes with the previous configuration.
 func parseAfter(file string, text []byte, previous *config.Config) (*config.Config, error) {
 	return config.Parse(text, config.Options{File: file, Filters: stock.Check(filters), Previous: previous})
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// newWorker returns the command that runs a worker. The supervisor executes it.
+// newWorker returns the command that runs a worker. The supervisor executes this command.
 func newWorker() *cobra.Command {
 	return &cobra.Command{
 		Use: "worker", Hidden: true, DisableFlagParsing: true,
@@ -54,8 +54,8 @@ type workerProxy struct {
 	own   *ownmetrics.Reader
 }
 
-// Prepare builds a configuration, and returns the function that switches to it. Discovered
-// backends are in one of the files.
+// Prepare builds a configuration, and returns a function that switches to that configuration. One entry in files lists
+// the discovered backends.
 func (p workerProxy) Prepare(generation uint64, c *config.Config, files map[string][]byte) (func(), error) {
 	found, err := p.found.Decode(files[config.FoundFile])
 	if err != nil {

@@ -76,8 +76,8 @@ func backendTable(all []admin.Backend) *table {
 	return t
 }
 
-// backendState returns the state of a backend, with the number of workers that ejected it if the
-// others have not, and with the nodes at which it has another state.
+// backendState describes the state of a backend. If only some workers have ejected the backend, the text says how many.
+// It also names the nodes on which the backend has a different state.
 func backendState(b admin.Backend) string {
 	text := b.State
 	if e := b.Ejected; e != nil && e.Workers < e.Of {
@@ -216,7 +216,7 @@ func backendID(text string) (id lb.BackendID, err error) {
 	if err := id.UnmarshalText([]byte(text)); err != nil || id.Pool == "" || id.Address == "" {
 		return id, usage{fmt.Errorf("%q: expected POOL/ADDRESS, such as app/10.0.1.1:8080", text)}
 	}
-	if !strings.ContainsAny(id.Address, "/[") { // lbd has host names in lower case
+	if !strings.ContainsAny(id.Address, "/[") { // lbd stores host names in lower case
 		id.Address = strings.ToLower(id.Address)
 	}
 	return id, nil

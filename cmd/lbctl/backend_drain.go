@@ -68,7 +68,8 @@ func (c *ctl) backendDrain(command func(drainable) *cobra.Command) *cobra.Comman
 	return cmd
 }
 
-// drainLeft adds up the progress of all nodes, or of the named one. left is "" if the drain is over.
+// drainLeft adds up the drain progress of all nodes, or of the single node named by only. left is "" if the drain is
+// over.
 func drainLeft(id, only string, all []api.DrainProgress) (left string, unreachable []string, err error) {
 	active, nodes := 0, map[string][]string{}
 	for _, p := range all {
@@ -144,7 +145,7 @@ func onNode(name string) string {
 	return " on " + name
 }
 
-// override sends an override, and warns about nodes that it cannot reach.
+// override sends an override, and warns about unreachable nodes.
 func (c *ctl) override(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	if err := c.client().SetBackendOverride(ctx, o, a); err != nil || o.Node != "" {
 		return err

@@ -18,7 +18,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// backupWorkFactor is log2 of scrypt's cost. This is the default of age, which takes about a second and 256 MiB. Tests lower it.
+// backupWorkFactor is log2 of scrypt's cost. The value is the default of the age library, and needs about a second and
+// 256 MiB. Tests lower it.
 var backupWorkFactor = 18
 
 // maxBackup is the largest backup that lbctl reads, in bytes.
@@ -171,7 +172,7 @@ func readBackup(file string) ([]byte, error) {
 	return text, nil
 }
 
-// openBackup decrypts a backup. Its encryption detects every changed or missing byte.
+// openBackup decrypts a backup. Decryption fails if any byte is changed or missing.
 func openBackup(sealed []byte, passphrase string) (b admin.Backup, err error) {
 	by, err := agefile.NewScryptIdentity(passphrase)
 	if err != nil {

@@ -43,7 +43,8 @@ func (c *ctl) banRemove() *cobra.Command {
 		}}
 }
 
-// sendBan prints the result, with the nodes that lack the change. It returns degraded if there are any.
+// sendBan sends a ban command, and prints the result and the nodes that lack the change. If any node lacks it, the
+// error is degraded.
 func (c *ctl) sendBan(cmd *cobra.Command, b api.BanCommand) error {
 	if _, _, err := b.Parse(); err != nil {
 		return usage{err}

@@ -40,7 +40,7 @@ response could not be stored, the command shows the reason. It sends no traffic.
 		})
 }
 
-// cacheRequest returns a command that gets the explanation of a request and prints a part of it.
+// cacheRequest returns a command that asks lbd how the cache treats a request, and prints part of the explanation.
 func (c *ctl) cacheRequest(use, short, long string, print func(admin.CacheExplanation, string) error) *cobra.Command {
 	var q admin.ExplainRequest
 	var headers []string

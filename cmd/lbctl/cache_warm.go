@@ -102,7 +102,7 @@ func readURLs(in io.Reader) (urls []string, err error) {
 	return urls, lines.Err()
 }
 
-// run requests all URLs, a number of them at once. The results have the order of the URLs.
+// run requests all URLs, with at most parallel requests at a time. The results are in the same order as the URLs.
 func (w *warmer) run(ctx context.Context, urls []string, parallel int) []warmed {
 	results := make([]warmed, len(urls))
 	next := make(chan int)
@@ -185,12 +185,12 @@ func (w *warmer) listenerFor(u *url.URL) (admin.Listener, error) {
 	return admin.Listener{}, fmt.Errorf("no listener accepts %s on port %s", u.Scheme, port)
 }
 
-// client returns the client whose connections go to a listener, whatever the host of the URL is.
+// client returns an HTTP client that always connects to the listener l, regardless of the URL's host.
 func (w *warmer) client(l admin.Listener) *http.Client {
 	if c, ok := w.clients.Load(l.Name); ok {
 		return c.(*http.Client)
 	}
-	at, _ := netip.ParseAddrPort(l.Bind) // listenerFor has parsed it
+	at, _ := netip.ParseAddrPort(l.Bind) // cannot fail, because listenerFor has parsed the address
 	if at.Addr().IsUnspecified() {
 		at = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), at.Port())
 	}
@@ -207,7 +207,7 @@ func (w *warmer) client(l admin.Listener) *http.Client {
 	return c.(*http.Client)
 }
 
-// cacheOutcome reads what the cache of lbd did from the last member of Cache-Status (RFC 9211).
+// cacheOutcome returns what lbd's cache did, according to the last member of the Cache-Status header (RFC 9211).
 func cacheOutcome(h http.Header) string {
 	all := strings.Join(h.Values("Cache-Status"), ",")
 	name, parameters, _ := strings.Cut(strings.TrimSpace(all[strings.LastIndexByte(all, ',')+1:]), ";")
@@ -228,7 +228,7 @@ func cacheOutcome(h http.Header) string {
 	return result
 }
 
-// showWarmed prints the results. It returns an error if one of them failed.
+// showWarmed prints the results. It returns an error if any request failed.
 func (c *ctl) showWarmed(all []warmed) error {
 	t := &table{heads: []string{"STATUS", "CACHE", "SIZE", "TIME", "URL", "ERROR"}}
 	failed := 0

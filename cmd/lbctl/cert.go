@@ -55,7 +55,7 @@ func certTable(all []api.Certificate) *table {
 	return withColumn(t, 4, "ONLY ON", all, func(x api.Certificate) string { return someOf(x.Nodes) })
 }
 
-// renewalText returns the time of the next order, or the error of the last one.
+// renewalText returns the time of the next order, or the error with which the last order failed.
 func renewalText(r *api.Renewal) string {
 	switch {
 	case r == nil:
@@ -155,7 +155,7 @@ a domain, usually to five in a week.`,
 		}}
 }
 
-// left returns the remaining time of a certificate.
+// left formats the time that remains until a certificate expires.
 func left(d time.Duration) string {
 	switch {
 	case d < 0:

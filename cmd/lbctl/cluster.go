@@ -18,7 +18,7 @@ type clusterKey struct {
 	Key string `json:"key"`
 }
 
-// keyChanged is the result of a change of the keys. It omits the key, which is secret.
+// keyChanged is the result of changing the cluster keys. It omits the key itself, which is secret.
 type keyChanged struct {
 	Action string `json:"action"`
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// completeTime bounds a request for completions, because the shell waits for them.
+// completeTime limits how long a request for completions may take, because the shell is blocked meanwhile.
 const completeTime = time.Second
 
 // completion is a completion function of cobra.
 type completion = func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective)
 
-// complete requests the completions of a command's only argument from lbd. Without a
-// response there are none.
+// complete asks lbd for the completions of a command's only argument. If lbd does not respond, no completions are
+// offered.
 func (c *ctl) complete(words func(context.Context, *admin.Client) ([]string, error)) completion {
 	return func(_ *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 		if len(args) > 0 {

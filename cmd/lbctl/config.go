@@ -154,7 +154,7 @@ func (c *ctl) change(cmd *cobra.Command, what string, do func(*admin.Client) (ap
 }
 
 // unanswered classifies the error of a change that returned no result. If lbd was busy, the change had no effect. If
-// lbd may have received it, its outcome is unknown.
+// lbd may have received the change, the outcome is unknown.
 func unanswered(err error) error {
 	if e, ok := errors.AsType[*admin.Error](err); ok && (e.Code == admin.CodeBusy || e.Code == admin.CodeRestart) {
 		return postponed{e}
@@ -170,7 +170,7 @@ func unanswered(err error) error {
 	return timeout{fmt.Errorf("%s, so the change may or may not take effect; see `lbctl config history`", cause)}
 }
 
-// lagging reports the live nodes that do not run a committed change, or have not accepted a dry run.
+// lagging reports the live nodes that have not applied a committed change, or have not accepted a dry run.
 func (c *ctl) lagging(done api.ChangeResult) error {
 	nodes := done.Lagging()
 	switch {
@@ -186,7 +186,7 @@ func (c *ctl) lagging(done api.ChangeResult) error {
 	return degraded{}
 }
 
-// readDocument reads a file together with those that it includes.
+// readDocument reads a configuration file together with the files that it includes.
 func (c *ctl) readDocument(file string) ([]byte, error) {
 	text, err := c.read(file)
 	if err != nil {

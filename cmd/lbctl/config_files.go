@@ -48,11 +48,11 @@ new certificate together with its key. If the command fails, no file has changed
 		}}, &a)
 }
 
-// readDraft reads a configuration and the files that it refers to. It asks lbd for the list of files, because the list
-// depends on lbd's filters.
+// readDraft reads a configuration and the files that the configuration refers to. The list of those files comes from
+// lbd, because it depends on lbd's filters.
 //
-// The node may be compromised, so lbctl sends only files whose names also appear in the text, and does not let a remote
-// host choose the directory. If lbctl cannot read a file, lbd keeps the content that it already has.
+// The node may be compromised, so lbctl sends only files whose names also appear in the configuration text, and does
+// not let a remote host choose the directory. If lbctl cannot read a file, lbd keeps its current copy of that file.
 func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error) {
 	d.Text, err = c.readDocument(file)
 	if err != nil {

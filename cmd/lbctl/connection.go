@@ -87,7 +87,8 @@ Clients can connect again.`,
 	return cmd
 }
 
-// connectionFlags adds the flags that select connections, and returns the function that reads them.
+// connectionFlags adds the flags that select connections, and returns a function that builds the selector from those
+// flags.
 func (c *ctl) connectionFlags(cmd *cobra.Command) func() (stats.ConnectionSelector, error) {
 	var s stats.ConnectionSelector
 	flags := cmd.Flags()

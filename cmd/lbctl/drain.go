@@ -23,19 +23,19 @@ type drainable struct {
 
 	drain, long, undrain string // help texts
 	empty, undrained     string // how to describe the results, such as "is empty"
-	abort                string // shown after a timeout, to name the command that ends the rest at once
+	abort                string // shown after a timeout; names the command that aborts what is left
 
-	forcible bool // lbd may refuse the drain, so it has --force
+	forcible bool // lbd may refuse the drain, so the command has --force
 
 	qualify func(predicate string) string // adds the nodes for which a result is true; it may be nil
 
-	// report returns the result of --wait as an object and as text. If it is nil, lbctl prints the override and the
-	// phrase in empty.
+	// report returns the result of --wait as an object and as text. If report is nil, lbctl prints the override and the
+	// phrase from the field empty.
 	report func(name string) (result any, text string)
-	until  string // the end condition in the help for --wait; defaults to noun and empty
+	until  string // the end condition in the help for --wait; by default built from the fields noun and empty
 
-	// send sends an override. It returns the override and the name of its object, which the command line may have
-	// omitted.
+	// send sends an override, and returns it. It also returns the name of the affected object, because the command line
+	// may have omitted that name.
 	send func(ctx context.Context, name string, drain bool, a api.ChangeOptions) (override any, object string, err error)
 	// progress returns what is left, such as "2 connections open", and whether the drain is
 	// over.
@@ -108,7 +108,7 @@ func (c *ctl) undrain(d drainable) *cobra.Command {
 }
 
 // awaitDrained waits until no connection or request is left. The counters are complete only once every worker has
-// applied the drain, so it resends the drain until every worker has done so.
+// applied the drain, so awaitDrained resends the drain until then.
 func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied bool, limit time.Duration) error {
 	err := c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)
@@ -133,7 +133,7 @@ func (c *ctl) awaitDrained(cmd *cobra.Command, d drainable, name string, applied
 	return err
 }
 
-// isLate reports whether a change is saved, but some worker lacks it.
+// isLate reports whether err means that a change is saved, but some worker has not applied it yet.
 func isLate(err error) bool {
 	var e *admin.Error
 	return errors.As(err, &e) && e.Code == admin.CodeLate

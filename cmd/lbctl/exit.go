@@ -34,7 +34,7 @@ type usage struct{ error }
 // timeout reports that the time limit of --wait has passed.
 type timeout struct{ error }
 
-// postponed reports a change that lbd cannot make now. The operator can repeat it.
+// postponed reports a change that lbd cannot make now. The operator can try again later.
 type postponed struct{ rejection *admin.Error }
 
 func (p postponed) Error() string { return p.rejection.Error() }
@@ -103,7 +103,7 @@ func (c *ctl) explainFailure(cmd *cobra.Command, err error) int {
 
 func (c *ctl) explainRejection(e *admin.Error) int {
 	if len(e.Errors) > 0 {
-		c.printError("%s", e.Detail) // the text has places and excerpts already
+		c.printError("%s", e.Detail) // the text already includes positions and excerpts
 	} else {
 		c.printError("lbctl: %v", e)
 	}

@@ -12,7 +12,7 @@ func ifMatchFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	return cmd
 }
 
-// dryRunFlags adds the flags of every change of the configuration.
+// dryRunFlags adds the flags that all commands have that change the configuration.
 func dryRunFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().BoolVar(&a.DryRun, "dry-run", false, "validate and show the changes without applying them")
 	return ifMatchFlag(cmd, a)
@@ -25,7 +25,7 @@ func confirmFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	return forceFlag(requestFlag(dryRunFlags(cmd, a), a), a)
 }
 
-// forceFlag adds the flag --force to a command that lbd refuses if it does harm.
+// forceFlag adds the flag --force to a command that lbd refuses when the command would do harm.
 func forceFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().BoolVar(&a.Force, "force", false, "make the change even if lbd expects it to make requests fail")
 	return cmd

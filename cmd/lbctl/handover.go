@@ -14,9 +14,9 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// handover sums up the drains of old workers, for an upgrade or the drain of a worker.
+// handover summarises how old workers are draining, after an upgrade or after a worker was told to drain.
 type handover struct {
-	Connections *stats.Handover `json:"connections,omitempty"`     // nil if no worker has reported them
+	Connections *stats.Handover `json:"connections,omitempty"`     // nil if no worker has reported its connections
 	Until       time.Time       `json:"linger_until,omitzero"`     // zero if no connection lingers
 	Earlier     int             `json:"earlier_workers,omitempty"` // workers from earlier upgrades and drains that are still running
 
@@ -50,7 +50,7 @@ func drainsSince(before, now admin.Status) []stats.WorkerDrain {
 	return slices.DeleteFunc(slices.Clone(now.Drains), func(d stats.WorkerDrain) bool { return hasDrain(before, d) })
 }
 
-// runningOf returns how many workers of an earlier status still drain or linger.
+// runningOf returns how many of the workers listed in before are still draining or lingering.
 func runningOf(before, now admin.Status) (n int) {
 	for _, d := range now.Drains {
 		if !d.Exited && hasDrain(before, d) {
@@ -74,7 +74,7 @@ func (h handover) progress(text string) string {
 		text, c.Moved, c.Pending, stats.Total(c.Lingering), stats.Total(c.Ended))
 }
 
-// summary returns the lines that follow the result of a command, each after a line break.
+// summary returns the lines to print after a command's result. Each line starts with a line break.
 func (h handover) summary() string {
 	c := h.Connections
 	if c == nil {

@@ -76,7 +76,7 @@ func nodeTable(all []admin.Node) *table {
 	return t
 }
 
-// shareOf returns the part of the new connections to VIPs that the weight of a node gives it.
+// shareOf returns a node's share of the new connections to VIPs, according to the node's weight.
 func shareOf(node admin.Node, all []admin.Node) string {
 	weightOf := func(n admin.Node) float64 {
 		if !n.Listed || n.State != "serving" && n.State != string(api.PeerUnresponsive) {

@@ -15,7 +15,8 @@ import (
 
 var formats = []string{"table", "wide", "json", "yaml", "name"}
 
-// table is a table with headings. By default only the first narrow columns are shown, and -o wide shows all.
+// table is a table with headings. The field narrow says how many leading columns are shown by default; -o wide shows
+// all columns.
 type table struct {
 	heads  []string
 	narrow int // number of columns for -o table; 0 means all
@@ -32,7 +33,8 @@ func (t *table) add(name string, cells ...any) {
 	t.names = append(t.names, name)
 }
 
-// withColumn inserts a column at an index, unless all its cells are empty. The table has a row for each element of rows.
+// withColumn inserts a column at the given index, unless all cells of the column would be empty. t must have one row
+// for each element of rows.
 func withColumn[T any](t *table, column int, head string, rows []T, value func(T) string) *table {
 	if !slices.ContainsFunc(rows, func(r T) bool { return value(r) != "" }) {
 		return t
@@ -109,7 +111,7 @@ func writeJSON(w io.Writer, v any) error {
 	return e.Encode(v)
 }
 
-// writeYAML prints the same keys as JSON.
+// writeYAML prints v as YAML, with the same keys as in the JSON output.
 func writeYAML(w io.Writer, v any) error {
 	text, err := json.Marshal(v)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// maxPassword is the number of bytes that bcrypt hashes; it ignores the rest.
+// maxPassword is the number of password bytes that bcrypt hashes. bcrypt ignores any further bytes.
 const maxPassword = 72
 
 // passwordHash is the value that basic_auth stores for a password.
@@ -54,7 +54,7 @@ password.`,
 	return cmd
 }
 
-// readPassword reads a password from the terminal, or from stdin if stdin is no terminal.
+// readPassword reads a password from the terminal, or from stdin if stdin is not a terminal.
 func (c *ctl) readPassword(ctx context.Context) (string, error) {
 	if !c.terminal(c.in) {
 		text, err := io.ReadAll(io.LimitReader(c.in, 4096))
@@ -66,7 +66,7 @@ func (c *ctl) readPassword(ctx context.Context) (string, error) {
 	return c.typeSecret(ctx, "password", true, checkPassword)
 }
 
-// typeSecret prompts for a secret on the terminal, and for its repetition if it is new.
+// typeSecret prompts for a secret on the terminal. If fresh is set, the user must type the secret twice.
 func (c *ctl) typeSecret(ctx context.Context, name string, fresh bool, check func(string) (string, error)) (string, error) {
 	in := fileOf(c.in)
 	showTyping, err := tty.Change(in, func(mode *unix.Termios) { mode.Lflag &^= unix.ECHO })

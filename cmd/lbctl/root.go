@@ -94,7 +94,7 @@ func withNouns(root *cobra.Command, err error) error {
 	return fmt.Errorf("unknown command %q; did you mean %s?", word, strings.Join(meant, " or "))
 }
 
-// markBegin sets parsed when a command runs. Earlier errors are errors of the command line.
+// markBegin arranges for c.parsed to be set when a command starts to run. Any error before that point is a usage error.
 func (c *ctl) markBegin(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		c.markBegin(sub)
@@ -130,8 +130,8 @@ func (c *ctl) check(cmd *cobra.Command) error {
 	return nil
 }
 
-// checkFlags rejects empty and negative values. An empty --if-match is more likely an unset
-// variable of a script than a change without a condition.
+// checkFlags rejects empty and negative values. For example, an empty --if-match more likely comes from an unset
+// variable in a script than from a wish to make the change unconditional.
 func checkFlags(cmd *cobra.Command) (err error) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		switch value := f.Value.String(); {
@@ -144,7 +144,7 @@ func checkFlags(cmd *cobra.Command) (err error) {
 	return err
 }
 
-// noun returns a command that groups subcommands, and lists them if none is given.
+// noun returns a command that groups subcommands. When run without a subcommand, it lists the available ones.
 func noun(name, short string, verbs ...*cobra.Command) *cobra.Command {
 	n := &cobra.Command{Use: name, Short: short}
 	var names []string
@@ -175,7 +175,7 @@ func (c *ctl) client() *admin.Client {
 }
 
 // socket returns the path of the admin socket, from --addr, LBCTL_ADDR or the default configuration. A user other than
-// root gets their own lbd's socket if it exists. Members of the deploy group get the deploy socket.
+// root who runs a personal lbd gets that lbd's socket. Members of the deploy group get the deploy socket.
 func (c *ctl) socket() string {
 	if a := cmp.Or(c.address, os.Getenv("LBCTL_ADDR")); a != "" {
 		return strings.TrimPrefix(a, "unix://")
@@ -193,7 +193,7 @@ func (c *ctl) socket() string {
 	return permitted(cfg.Admin.Socket)
 }
 
-// permitted returns the deploy socket if the user may connect only to that one, and otherwise the admin socket.
+// permitted returns the admin socket, or the deploy socket if the user may not connect to any other.
 func permitted(socket string) string {
 	if deploy := admin.DeploySocket(socket); unix.Access(socket, unix.W_OK) != nil && unix.Access(deploy, unix.W_OK) == nil {
 		return deploy

@@ -28,7 +28,8 @@ func serviceTable(all []admin.Service) *table {
 	return t
 }
 
-// openFlows is empty for services without NAT, because a node does not track their flows.
+// openFlows formats the number of open flows. The result is empty for a service without NAT, because nodes do not track
+// such a service's flows.
 func openFlows(s admin.Service, flows int) string {
 	if s.Forward != "nat" {
 		return ""

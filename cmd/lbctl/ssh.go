@@ -19,10 +19,12 @@ import (
 	"github.com/cirque-lb/lb/internal/admin"
 )
 
-// With --addr ssh://HOST, lbctl runs the system's ssh, and through it "lbctl dial-stdio" on the host, which connects its
-// standard input and output to the socket. So lbd needs no port, and the user's keys, agent and ssh_config apply.
+// With --addr ssh://HOST, lbctl uses the system's ssh to run "lbctl dial-stdio" on the host. That command connects its
+// standard input and output to the admin socket. So lbd needs no TCP port, and the user's keys, agent and ssh_config
+// apply.
 
-// connectedLine precedes the data of dial-stdio. A failure before it means that lbd has received no request.
+// connectedLine is what dial-stdio prints before any data. If ssh fails before this line arrives, lbd has received no
+// request.
 const connectedLine = "lbctl: connected\n"
 
 // sshArguments returns the arguments of ssh for ssh://[USER@]HOST[:PORT][/SOCKET].
@@ -45,7 +47,7 @@ func sshArguments(address string) ([]string, error) {
 	return args, nil
 }
 
-// dialSSH returns a connection to the socket of another host. Its ssh ends with the connection.
+// dialSSH returns a connection to the admin socket on another host. Closing the connection ends the ssh process.
 func dialSSH(ctx context.Context, address string) (net.Conn, error) {
 	args, err := sshArguments(address)
 	if err != nil {

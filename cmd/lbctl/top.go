@@ -48,8 +48,8 @@ it prints the daemon's counters, one object per line.`,
 	return c.coverCluster(cmd)
 }
 
-// topClient reads traffic from the selected nodes. It sends overrides through the plain client, because they reach all
-// nodes anyway.
+// topClient reads traffic from the selected nodes. It sends overrides through the plain client, because an override
+// reaches all nodes anyway.
 type topClient struct {
 	*admin.Client
 	view *admin.Client

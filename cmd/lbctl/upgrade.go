@@ -54,7 +54,7 @@ have write permission.`,
 	return cmd
 }
 
-// upgraded is the result of an upgrade. Only --wait adds the connections.
+// upgraded is the result of an upgrade. The connection counts are included only with --wait.
 type upgraded struct {
 	admin.UpgradeRequest
 	handover
@@ -89,8 +89,8 @@ func (c *ctl) runUpgrade(cmd *cobra.Command, o admin.UpgradeRequest, a api.Chang
 	return c.printResult(upgraded{o, h}, o.Binary, "the new workers are serving; the old workers %s%s", state, h.summary())
 }
 
-// awaitSupervisor returns once the node's peers see it serving again. It retries failed requests, because nothing
-// listens on the socket while the old supervisor takes over from a new one that has crashed.
+// awaitSupervisor waits until the node's peers see the node serving again. Failed requests are retried, because nothing
+// listens on the socket while the old supervisor takes over from a new supervisor that has crashed.
 func (c *ctl) awaitSupervisor(cmd *cobra.Command, limit time.Duration) error {
 	return c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)

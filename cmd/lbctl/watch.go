@@ -18,7 +18,7 @@ const (
 	quietFor   = 500 * time.Millisecond // shorter requests print no progress
 )
 
-// repeat runs f once, or with watch until interrupted. On a terminal, each output replaces
+// repeat runs f once or, if watch is set, repeatedly until lbctl is interrupted. On a terminal, each output replaces
 // the previous one.
 func (c *ctl) repeat(cmd *cobra.Command, watch bool, f func() error) error {
 	if !watch {
@@ -41,7 +41,8 @@ func (c *ctl) repeat(cmd *cobra.Command, watch bool, f func() error) error {
 	}
 }
 
-// untilInterrupted drops the error caused by an interrupt, because that is the normal way to end a watching command.
+// untilInterrupted drops the error caused by an interrupt, because an interrupt is the normal way to end a watching
+// command.
 func untilInterrupted(cmd *cobra.Command, err error) error {
 	if cmd.Context().Err() != nil {
 		return nil
@@ -74,7 +75,7 @@ func (c *ctl) wait(cmd *cobra.Command, limit time.Duration, left func() (progres
 	}
 }
 
-// withProgress runs f, and prints on a terminal that a long request is in progress.
+// withProgress runs f. If f takes long and the output is a terminal, a line shows that the request is in progress.
 func (c *ctl) withProgress(what string, f func() error) error {
 	if !c.terminal(c.errs) {
 		return f()
@@ -107,8 +108,8 @@ func (c *ctl) withProgress(what string, f func() error) error {
 	return f()
 }
 
-// progress is a line that reports progress. On a terminal it is updated in place, with the
-// elapsed time; elsewhere each change is a new line.
+// progress is a line that reports progress. On a terminal, the line is updated in place and shows the elapsed time. In
+// other output, each change is printed as a new line.
 type progress struct {
 	c        *ctl
 	began    time.Time

@@ -64,9 +64,9 @@ in lbctl route list, or its conditions as lbctl status quotes them.`}
 	})
 }
 
-// listingFailures makes a command list the failed requests. Given an argument, it lists only those for which nameOf
-// returns that name. resolve maps an argument, such as a route number, to the object's name, or to "" if there is no
-// such object.
+// listingFailures makes a command list the failed requests. If the command is given an object's name, it lists only the
+// requests for which nameOf returns that name. resolve maps the argument, such as a route number, to the object's name,
+// or to "" if there is no such object.
 func (c *ctl) listingFailures(
 	cmd *cobra.Command, nameOf func(stats.FailedRequest) string, resolve func(admin.Status, string) string,
 ) *cobra.Command {
@@ -100,8 +100,8 @@ func (c *ctl) listingFailures(
 	return c.coverCluster(cmd)
 }
 
-// failuresAt returns a backend's last failed requests. It only warns on an error, so that the rest of `why backend`
-// still works on the sockets that do not reveal clients and paths.
+// failuresAt returns a backend's last failed requests. An error causes only a warning, so that the rest of `why
+// backend` still works over admin sockets that do not reveal clients and paths.
 func (c *ctl) failuresAt(ctx context.Context, backend string) []stats.FailedRequest {
 	all, err := c.quietView().FailedRequests(ctx)
 	if err != nil {
@@ -111,7 +111,7 @@ func (c *ctl) failuresAt(ctx context.Context, backend string) []stats.FailedRequ
 	return stats.LastFailures(all, shownFailures/2)
 }
 
-// maxShownRequest is the number of bytes that a narrow table shows of a request.
+// maxShownRequest is the number of bytes to which a narrow table truncates a request.
 const maxShownRequest = 60
 
 func failureTable(all []stats.FailedRequest) *table {

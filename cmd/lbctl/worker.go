@@ -59,7 +59,8 @@ or an upgrade. The last serving worker cannot be drained.`,
 	}
 }
 
-// handoverOfWorker returns the last drain of a worker. Earlier processes may have had the same name.
+// handoverOfWorker returns the latest drain of the named worker. There may be several drains, because earlier processes
+// may have had the same name.
 func handoverOfWorker(s admin.Status, name string) handover {
 	var last []stats.WorkerDrain
 	for _, d := range s.Drains {

@@ -9,7 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// account is the record of an account at a CA. All nodes use the same one.
+// account is the record of an account at a CA. All nodes use the same account.
 type account struct {
 	Key        string    `json:"key"` // PEM
 	Thumbprint string    `json:"thumbprint"`
@@ -20,7 +20,7 @@ type account struct {
 // keepAccount is how long the key of an account is kept.
 const keepAccount = 100 * 365 * 24 * time.Hour
 
-// accountID returns the ID of the account record. It is derived from the CA's URL and, if set, the external account
+// accountID returns the ID of the account record. The ID is derived from the CA's URL and, if set, the external account
 // binding ID.
 func accountID(a *config.ACMESettings) string {
 	text := a.URL()
@@ -30,8 +30,8 @@ func accountID(a *config.ACMESettings) string {
 	return hexDigest([]byte(text))[:idLength]
 }
 
-// ensureAccount creates the account key if there is none. If several nodes create one at the same time, the oldest key
-// gets the highest rank, and all nodes end up using it.
+// ensureAccount creates the account key if there is none. If several nodes create a key at the same time, the oldest
+// key gets the highest rank, and all nodes end up using that key.
 func (m *Manager) ensureAccount(a *config.ACMESettings) {
 	id := accountKind + accountID(a)
 	if m.storage.read(id, new(account)) > 0 || !m.owns(id) && !m.takesOver(id, m.replicas.rank(id), true, m.now()) {

@@ -72,7 +72,7 @@ func advise(err error, a *config.ACMESettings, node string) string {
 // advice returns what the operator should do, based on the challenge type and the problem that the CA reported.
 func (e *proofError) advice() string {
 	var problem acme.Problem
-	_ = errors.As(e.err, &problem) // if there is no Problem, its type stays empty
+	_ = errors.As(e.err, &problem) // if the error is not a Problem, the problem type stays empty
 	target, check := "domain", "its addresses in DNS, the firewall"
 	if isAddress(e.authorization.Identifier.Value) {
 		target, check = "address", "its route, the firewall"

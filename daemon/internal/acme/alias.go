@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// These limit the search for the name at which a challenge record belongs.
+// These constants limit the search for the DNS name under which a challenge record must be created.
 const (
 	maxAliases    = 8
 	maxServers    = 2 // most name servers queried per zone
@@ -28,7 +28,7 @@ type aliases struct {
 }
 
 // followAliases follows CNAMEs from name, and returns the name at which the CA will look for the challenge record. If
-// no server responds, it returns name itself.
+// no server responds, name is returned unchanged.
 func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
@@ -42,8 +42,8 @@ func (m *Manager) followAliases(ctx context.Context, u *config.DNSUpdate, name s
 	at := name
 	for range maxAliases {
 		target := a.targetOf(ctx, at)
-		// Ignore an alias that comes from a wildcard, which gives every nonexistent name the same target. A newly
-		// created record takes precedence over it (RFC 4592).
+		// Ignore an alias that comes from a wildcard, which gives every nonexistent name the same target. The challenge
+		// record will take precedence over the wildcard once it is created (RFC 4592).
 		if _, parent, _ := strings.Cut(at, "."); target == "" || at == name && target == a.targetOf(ctx, "_no-such-name."+parent) {
 			return at, nil
 		}
@@ -63,9 +63,9 @@ func systemResolvers() (all []string) {
 	return all
 }
 
-// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort. A resolver would
-// cache the answer that the name does not exist, and a private CA that uses the same resolver would then miss the
-// challenge record.
+// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort, because a
+// resolver would cache the answer that the name does not exist. A private CA that uses the same resolver would then
+// miss the challenge record.
 func (a aliases) targetOf(ctx context.Context, name string) string {
 	var response *dns.Msg
 	if a.primary != "" {
@@ -120,7 +120,7 @@ func query(ctx context.Context, servers []string, name string, kind uint16, recu
 	return nil
 }
 
-// recordsOf returns the records of a name and a type in a response, which may be nil.
+// recordsOf returns the records of type T that a response holds for name. The response may be nil.
 func recordsOf[T dns.RR](response *dns.Msg, name string) (all []T) {
 	if response == nil {
 		return nil

@@ -26,14 +26,14 @@ const (
 	maxRequests    = 100     // per order, plus perName for each domain
 	perName        = 20
 	pollEvery      = 250 * time.Millisecond // unless the CA sends Retry-After; short, since a handshake may be waiting
-	quickPolls     = 8                      // after this many polls of one URL, each further one also waits slowPoll
+	quickPolls     = 8                      // after this many polls of one URL, each further poll is also delayed by slowPoll
 	slowPoll       = 750 * time.Millisecond
 	pollFor        = 2 * time.Minute
 	firstPollFor   = 2 * time.Second // wait before lbd looks for an error in a challenge that is still pending
 	skewFrom       = 2 * time.Minute // if the clocks differ by at least this, the CA's time is used
 )
 
-// ca holds what this process knows about the CA, and counts the requests to it.
+// ca holds what this process knows about the CA, and counts the requests sent to the CA.
 type ca struct {
 	opts Options
 
@@ -124,7 +124,7 @@ func (c *client) readClock(ctx context.Context) {
 		return
 	}
 	request.Header.Set("User-Agent", c.UserAgent)
-	if res, err := c.HTTPClient.Do(request); err == nil { // the next request reports an error
+	if res, err := c.HTTPClient.Do(request); err == nil { // an error is ignored here, because the next request will report it
 		res.Body.Close()
 	}
 }
@@ -203,8 +203,8 @@ func (m *meter) requestedPause() time.Duration {
 	return m.retryAfter
 }
 
-// rejected reports whether the CA rejected the last request permanently. It goes by the HTTP status, because not every
-// such response has a problem document.
+// rejected reports whether the CA rejected the last request permanently. The HTTP status decides this, because not
+// every rejection carries a problem document.
 func (m *meter) rejected() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -217,7 +217,7 @@ func (c *ca) count(result string) {
 	c.counts[result]++
 }
 
-// login returns the account at the CA, and creates it if the CA does not know the key.
+// login returns the account at the CA. If the CA does not know the key, login creates the account.
 func (c *ca) login(ctx context.Context, to *client, a *config.ACMESettings, saved account) (acme.Account, error) {
 	key, err := decodeKey(saved.Key)
 	if err != nil {

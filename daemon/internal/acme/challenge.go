@@ -75,8 +75,8 @@ func (t *attempt) authorize(ctx context.Context, o acme.Order) error {
 	return t.awaitValidations(ctx, proofs)
 }
 
-// awaitValidations waits for all validations, and returns the first error. It records every failed challenge, so that
-// the next attempt tries a different type for that domain.
+// awaitValidations waits for all validations, and returns the first error. Every failed challenge is recorded, so that
+// the next attempt tries a different challenge type for that domain.
 func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
 	var first error
 	for _, p := range proofs {
@@ -100,11 +100,12 @@ func (t *attempt) awaitValidations(ctx context.Context, proofs []proof) error {
 	return first
 }
 
-// awaitValidation waits for the result of one challenge. rejected is true if the CA tried the challenge and it failed.
+// awaitValidation waits for the result of one challenge. rejected is true if the CA tried the challenge and the
+// validation failed.
 //
-// After such a failure the CA need not mark the authorization invalid. It may only put the reason into the challenge
-// (RFC 8555, section 8.2). If the challenge is then "processing", the CA will retry the validation, so we keep waiting.
-// If it is "pending", nothing more will happen.
+// After such a failure the CA need not mark the authorization invalid, but may just put the reason into the challenge
+// (RFC 8555, section 8.2). If the challenge is then "processing", the CA will retry the validation, so the wait
+// continues. If the challenge is "pending", nothing more will happen.
 func (t *attempt) awaitValidation(ctx context.Context, p proof) (rejected bool, err error) {
 	defer func() { t.client.PollTimeout = pollFor }()
 	z := p.authorization
@@ -127,8 +128,9 @@ func (t *attempt) awaitValidation(ctx context.Context, p proof) (rejected bool, 
 	return false, err
 }
 
-// prepare picks the first usable challenge for a domain, and makes its answer available. If lbd cannot create a DNS
-// record, no validation has been used up yet, so it moves on to the next challenge type at once.
+// prepare picks the first usable challenge for a domain, and makes the answer to that challenge available. If lbd
+// cannot create a DNS record, prepare moves on to the next challenge type at once, because no validation has been used
+// up yet.
 func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, error) {
 	var offered []string
 	for _, c := range z.Challenges {
@@ -143,7 +145,7 @@ func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, err
 		p.challenge = z.Challenges[i]
 		switch kind {
 		case acme.ChallengeTypeHTTP01:
-			return p, nil // every node can answer it
+			return p, nil // every node can answer this challenge
 		case acme.ChallengeTypeTLSALPN01:
 			return p, t.publishTLS(p.challenge)
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Bounds of the changes of DNS records.
+// Limits for changing DNS records.
 const (
 	updateTimeout  = 10 * time.Second // per query
 	programTimeout = 2 * time.Minute
@@ -28,10 +28,10 @@ const (
 // txtRecord is the answer to a DNS-01 challenge.
 type txtRecord struct {
 	name, value string
-	created     bool // if false, one of the two update methods may still have created it
+	created     bool // even if false, one of the two update methods may have created the record
 }
 
-// createRecord creates the record of a challenge, and returns its name. The error wraps errRecord.
+// createRecord creates the DNS record for a challenge, and returns the record's name. Any error wraps errRecord.
 func (t *attempt) createRecord(ctx context.Context, c acme.Challenge) (string, error) {
 	if t.noDNS != nil {
 		return "", t.noDNS
@@ -82,8 +82,8 @@ func (t *attempt) changeRecord(ctx context.Context, r txtRecord, add bool) error
 	return nil
 }
 
-// runProgram runs the operator's program in a process group of its own, and kills what is left of that group afterwards.
-// Otherwise the child of a script would outlive lbd, because the systemd unit stops only the main process.
+// runProgram runs the operator's program in a separate process group, and kills what is left of that group afterwards.
+// Without the kill, a script's child process would outlive lbd, because the systemd unit stops only the main process.
 func runProgram(ctx context.Context, path string, args ...string) (output []byte, err error) {
 	program := exec.CommandContext(ctx, path, args...)
 	program.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -11,9 +11,10 @@ import (
 	"io"
 )
 
-// A node fetches a peer's records in two steps. First it requests the checksum of each bucket. Then, for the buckets
-// that differ, it sends the hashes of its own records, and the peer replies with the records that are not among them.
-// The peer keeps no state, and a node that was absent for months uses the same steps as for a single change.
+// A node fetches a peer's records in two steps. First the node requests the checksum of each bucket. Then, for the
+// buckets that differ, the node sends the hashes of its own records, and the peer replies with the records whose hashes
+// are not listed. The peer keeps no state, and a node that was absent for months uses the same steps as for a single
+// change.
 const (
 	sumsTopic     = "certificates/sums"
 	recordsTopic  = "certificates/records"
@@ -28,16 +29,16 @@ type heldBucket struct {
 	Hashes []uint64 `json:"hashes"`
 }
 
-// recordsReply carries the records that the caller lacks. It may cover only the first buckets of the request, and
-// Buckets says how many. It never splits a bucket, because an order that arrived without its certificate would look
-// due.
+// recordsReply carries the records that the caller lacks. A reply may cover only the first few of the requested
+// buckets, and Buckets says how many. A reply never splits a bucket, because an order that arrived without its
+// certificate would look due.
 type recordsReply struct {
 	Buckets int      `json:"buckets"`
 	Records []Record `json:"records"`
 }
 
-// fetch stores those of a peer's records that are newer than this node's. It returns the current digest of the peer's
-// records, because the published digest may come from an earlier process whose disk has been lost.
+// fetch copies the records for which a peer has a newer version than this node. It returns the current digest of the
+// peer's records, because the published digest may come from an earlier process whose disk has been lost.
 func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err error) {
 	text, err := r.cluster.Call(ctx, peer, sumsTopic, nil)
 	if err != nil {
@@ -128,7 +129,8 @@ func (s *Storage) held(indexes []int) (all []heldBucket) {
 	return all
 }
 
-// recordsMissingFrom returns this node's records in a bucket whose hashes the peer did not list.
+// recordsMissingFrom returns the records that this node has in a bucket, except those whose hashes the peer listed in
+// b.
 func (s *Storage) recordsMissingFrom(b heldBucket) (all []Record) {
 	held := make(map[uint64]bool, len(b.Hashes))
 	for _, hash := range b.Hashes {

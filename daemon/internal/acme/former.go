@@ -8,8 +8,8 @@ import (
 )
 
 // former returns the unexpired certificates that cover one of the domains but are no longer listed in the
-// configuration. They serve until their replacement is issued. For example, adding a name to a certificate makes it a
-// new certificate, and its order may keep failing because of that one name.
+// configuration. Such certificates serve until their replacement is issued. For example, adding a name to a certificate
+// requires a new certificate, and the order for the new certificate may keep failing because of the added name.
 func (m *Manager) former(c *config.Config, domains []string) []certificate {
 	if len(domains) == 0 {
 		return nil
@@ -39,7 +39,7 @@ func overlap(a, b []string) bool {
 	})
 }
 
-// covers reports whether name equals domain, or is a wildcard that matches it.
+// covers reports whether name equals domain, or is a wildcard that matches domain.
 func covers(name, domain string) bool {
 	_, parent, _ := strings.Cut(domain, ".")
 	suffix, wild := strings.CutPrefix(name, "*.")

@@ -13,8 +13,8 @@ import (
 	"strings"
 )
 
-// buckets is the number of groups into which nodes divide their records in order to compare them. The order and the
-// certificate with the same ID share a bucket. With 100 000 certificates, each bucket holds about 400 KB.
+// buckets is the number of groups into which records are divided when nodes compare their records. An order and its
+// certificate have the same ID, and so share a bucket. With 100 000 certificates, each bucket holds about 400 KB.
 const buckets = 1024
 
 // entry is a record with its decoded body.
@@ -39,7 +39,7 @@ func newEntry(r Record) *entry {
 	return e
 }
 
-// pem returns the chain and key of a certificate, or nil. Like the next two methods, it accepts a nil entry.
+// pem returns the chain and key of a certificate, or nil. Here and in the next two methods, e may be nil.
 func (e *entry) pem() []byte {
 	if e == nil || e.certificate == nil {
 		return nil

@@ -1,12 +1,14 @@
-// Package acme spares operators the renewal of TLS certificates, which expire within weeks. It obtains them from a
-// CA such as Let's Encrypt by ACME (RFC 8555). The CA limits orders, and may send its challenge to any node, so
-// the nodes must cooperate.
+// Package acme spares operators the renewal of TLS certificates, which expire within weeks. The package obtains
+// certificates by ACME (RFC 8555) from a CA such as Let's Encrypt. The CA limits orders, and may send its challenge to
+// any node, so the nodes must cooperate.
 //
-// Manager.Run orders each certificate that the running configuration lists. In a cluster one node orders a
-// certificate, and all nodes use it. The node package passes Manager.Files to the workers, like the other files of
-// a configuration, and reports with Manager.Applied what they serve. order.go has the steps of an order,
-// challenge.go the choice of challenges, storage.go the records on disk, index.go those in memory, replicas.go and
-// fetch.go their exchange between nodes, and schedule.go the times of renewals and of attempts after errors.
+// Manager.Run orders each certificate that the running configuration lists. In a cluster one node orders a certificate,
+// and all nodes use it. Package node passes Manager.Files to the workers, like the other files of a configuration. It
+// then calls Manager.Applied to report which files the workers serve.
+//
+// order.go implements the steps of an order, and challenge.go chooses the challenges. storage.go keeps the records on
+// disk, and index.go keeps them in memory. replicas.go and fetch.go exchange records between nodes. schedule.go
+// computes when to renew, and when to retry after an error.
 package acme
 
 import (
@@ -42,8 +44,8 @@ type Options struct {
 	// Resolvers are the DNS servers (host:port) used to follow CNAMEs of challenge records. The default is those in
 	// /etc/resolv.conf.
 	Resolvers []string
-	// Requests returns the domains without a certificate that clients have asked for since the last call. It may be
-	// nil.
+	// Requests returns the domains that clients have asked for since the last call, and that have no certificate.
+	// Requests may be nil.
 	Requests func() []stats.CertificateRequest
 	// Requested signals that Requests has new domains.
 	Requested <-chan struct{}
@@ -61,7 +63,7 @@ const (
 	considerAgain = time.Minute      // longest time between two scans of all certificates
 )
 
-// Manager obtains a node's certificates. In a cluster it orders this node's share of them.
+// Manager obtains a node's certificates. In a cluster, each node's Manager orders a share of the certificates.
 type Manager struct {
 	opts     Options
 	storage  *Storage
@@ -93,7 +95,7 @@ type Manager struct {
 	asking    int                  // admissions in progress
 	unsaved   map[string]time.Time // when to retry work whose result could not be saved, by ID
 
-	admitting sync.Mutex // serialises admissions, so that each counts the earlier ones against the limits
+	admitting sync.Mutex // serialises admissions, so that each limit check includes the earlier admissions
 }
 
 // New opens the saved records. Run does the rest.
@@ -124,8 +126,9 @@ func New(o Options) *Manager {
 // Store returns this node's records.
 func (m *Manager) Store() *Storage { return m.storage }
 
-// Restore adds the records from a backup. If check is set, it only validates them. It waits until the other nodes have
-// the records too, because they would otherwise order the restored configuration's certificates again.
+// Restore adds the records from a backup. If check is set, the records are only validated. Restore waits until the
+// other nodes have the records too, because a node without them would order the restored configuration's certificates
+// again.
 func (m *Manager) Restore(ctx context.Context, records []Record, check bool) error {
 	if err := m.storage.Restore(records, check); err != nil || check || m.replicas == nil || len(records) == 0 {
 		return err
@@ -138,13 +141,13 @@ func (m *Manager) Restore(ctx context.Context, records []Record, check bool) err
 }
 
 // Files returns a configuration's certificates and the answers to challenges, keyed by the file names under which they
-// appear in the configuration. For a listed certificate that has not been issued yet, it returns a self-signed one,
-// plus any former certificates for its domains. Do not modify the contents.
+// appear in the configuration. If a listed certificate has not been issued yet, the result holds a self-signed
+// certificate instead, plus any former certificates for the same domains. Do not modify the contents.
 func (m *Manager) Files(c *config.Config) map[string][]byte {
 	return maps.Clone(m.currentFiles(c).contents)
 }
 
-// currentFiles does the work of Files. It caches the result until the records change, because Run needs it every
+// currentFiles does the work of Files. The result is cached until the records change, because Run needs the files every
 // second.
 func (m *Manager) currentFiles(c *config.Config) *filesOf {
 	version := m.storage.versions().files
@@ -242,7 +245,7 @@ func ours(files map[string][]byte) map[string][]byte {
 	return own
 }
 
-// Changed signals that Files would return something other than what the workers have.
+// Changed signals that the workers' files no longer match the result of Files.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
 // Wake makes Run check for changed records on other nodes. It never blocks.
@@ -341,8 +344,8 @@ func (m *Manager) announceFiles(c *config.Config) {
 	}
 }
 
-// considerAll starts the work that is due. It scans all certificates once a minute. In between it looks only at those
-// that have changed or become due.
+// considerAll starts the work that is due. It scans all certificates once a minute. Between scans, it looks only at the
+// certificates that have changed or become due.
 func (m *Manager) considerAll(ctx context.Context, c *config.Config) {
 	changed := m.storage.takeChanged()
 	listed, now := m.list(c), m.now() // after takeChanged, so that the next call sees a concurrent admission
@@ -381,7 +384,7 @@ type considered struct {
 	members string // live nodes
 }
 
-// plan considers a certificate, and notes when to do so again.
+// plan calls consider for a certificate, and notes when the next call is due.
 func (m *Manager) plan(ctx context.Context, c *config.Config, w wanted) {
 	delete(m.soon, w.id)
 	if at := m.consider(ctx, c, w); at.Before(m.lookedAt.Add(considerAgain)) {
@@ -395,8 +398,8 @@ func (m *Manager) isBusy() bool {
 	return len(m.ordering) >= ordersAtOnce
 }
 
-// consider starts the work for a certificate if it is due and it is this node's turn. It returns when to look again,
-// assuming that the records and the members stay the same.
+// consider starts the work for a certificate if the work is due and this node is the one to do it. The result is the
+// time to look again, assuming that the records and the members stay the same.
 func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time.Time {
 	now := m.now()
 	later := now.Add(considerAgain)
@@ -425,8 +428,8 @@ func (m *Manager) consider(ctx context.Context, c *config.Config, w wanted) time
 	return later
 }
 
-// start runs work for a certificate in the background, unless work for it is already in progress. If ordersAtOnce are
-// running, it does nothing, and the next tick tries again.
+// start runs work for a certificate in the background, unless work for that certificate is already in progress. If the
+// limit of ordersAtOnce concurrent jobs is reached, start does nothing, and the next tick tries again.
 func (m *Manager) start(id string, work func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -472,16 +475,17 @@ func (m *Manager) needs(id string, o *order, directory string, now time.Time) bo
 	return o.Requested || m.storage.read(certificateKind+id, &issued) == 0 || issued.Directory != directory || !now.Before(issued.Renew)
 }
 
-// inherited limits how often in a row an order may be continued at once after the node working on it has died. The
-// limit is needed because the order itself might be causing the crashes.
+// If a node dies while working on an order, another node may continue the order at once. inherited limits how many
+// times in a row that happens, because the order itself might be causing the crashes.
 const inherited = 2
 
-// inherits reports whether this node may continue an order at once, because the node working on it has died.
+// inherits reports whether this node may continue an order at once, because the node that was working on the order has
+// died.
 func (m *Manager) inherits(o *order) bool {
 	return m.replicas != nil && o.Busy && o.Failures <= inherited && !slices.Contains(m.replicas.members, o.Node)
 }
 
-// now returns the current time, using the CA's clock if this node's clock differs from it.
+// now returns the current time. If this node's clock differs from the CA's, the CA's clock is used.
 func (m *Manager) now() time.Time { return m.opts.Now().Add(m.ca.skew()) }
 
 // A record's name begins with one of these kinds.
@@ -492,7 +496,7 @@ const (
 	idLength        = 32
 )
 
-// idOf returns the ID of a certificate's records, given its file name.
+// idOf returns the ID of a certificate's records, given the certificate's file name.
 func idOf(name string) string { return hexDigest([]byte(name))[:idLength] }
 
 func hexDigest(text []byte) string {

@@ -26,8 +26,8 @@ const (
 
 // wanted is a certificate that is either listed in the configuration or requested on demand.
 type wanted struct {
-	name     string // its file name in the configuration
-	id       string // the ID of its records
+	name     string // the certificate's file name in the configuration
+	id       string // the ID of the certificate's records
 	domains  []string
 	onDemand bool
 }
@@ -143,8 +143,8 @@ func (m *Manager) admit(ctx context.Context, c *config.Config, domain string, ne
 	}
 }
 
-// checkOnDemandLimits returns an error if another on-demand certificate would exceed the total limit or the hourly limit, or the
-// client network's share of either.
+// checkOnDemandLimits returns an error if another on-demand certificate would exceed the total limit or the hourly
+// limit. It also returns an error if the client's network has used up its share of either limit.
 func checkOnDemandLimits(all []*order, most int, d *config.ACMEOnDemand, network netip.Addr, now time.Time) error {
 	if len(all) >= most {
 		return fmt.Errorf("there are already %d on-demand certificates; use wildcards for your own domains", len(all))
@@ -165,8 +165,8 @@ func checkOnDemandLimits(all []*order, most int, d *config.ACMEOnDemand, network
 }
 
 // hasItsShare reports whether a client network already has as many orders as remain under the limit. An order cannot be
-// taken back from the CA, so each network gets only half of what the others leave. For example, with a limit of 100 and
-// no other clients, a network gets 50.
+// taken back from the CA, so each network gets only half of what the other networks have left unused. For example, with
+// a limit of 100 and no other clients, a network gets 50.
 func hasItsShare(all []*order, network netip.Addr, limit int) bool {
 	own := 0
 	for _, o := range all {
@@ -184,7 +184,7 @@ var errNotPermitted = errors.New("acme.on_demand does not permit the domain any 
 var asker = &http.Client{Timeout: askTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 
 // permits returns nil if a domain is allowed an on-demand certificate. Any error other than errNotPermitted begins with
-// the name of the setting, which advise relies on.
+// the name of the setting, because advise relies on that prefix.
 func permits(ctx context.Context, d *config.ACMEOnDemand, domain string) error {
 	if d.Lists(domain) {
 		return nil
