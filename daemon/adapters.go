@@ -116,7 +116,7 @@ func (m monitor) reach(pool string, u node.Update) health.Target {
 	if p.TLS != nil {
 		var err error
 		t.TLS, err = clientTLS(p.TLS, u.Files)
-		if err != nil { // the workers have built the same settings
+		if err != nil { // not expected, because the workers have built the same settings
 			m.log.Error("probe over TLS", "pool", pool, "err", err)
 		}
 	}

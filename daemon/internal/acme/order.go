@@ -26,7 +26,7 @@ type certificate struct {
 	Account   string    `json:"account"` // thumbprint
 	NotAfter  time.Time `json:"not_after"`
 	Renew     time.Time `json:"renew"`
-	// Check is when to ask the CA again for its suggested renewal time (RFC 9773). It is zero if the CA makes no
+	// Check is when to ask the CA again for its suggested renewal time (RFC 9773). Check is zero if the CA makes no
 	// suggestions.
 	Check       time.Time `json:"check,omitzero"`
 	Explanation string    `json:"explanation,omitempty"` // URL
@@ -50,8 +50,8 @@ type window struct {
 	End   time.Time `json:"end"`
 }
 
-// order is the record of an order in progress, and of the failures since the last certificate was issued. It holds
-// enough for another node to continue the order.
+// order is the record of an order in progress, and of the failures since the last certificate was issued. The record
+// holds enough for another node to continue the order.
 type order struct {
 	Names     []string  `json:"names"`
 	Directory string    `json:"directory"`
@@ -64,23 +64,25 @@ type order struct {
 	Error     string    `json:"error,omitempty"`
 	Advice    string    `json:"advice,omitempty"`
 	Node      string    `json:"node"`
-	// Rejected maps each domain to the challenge types that have failed for it, the latest one last.
+	// Rejected maps each domain to the challenge types that have failed for that domain, oldest failure first.
 	Rejected map[string][]string `json:"rejected,omitempty"`
-	// Unable lists the nodes whose attempts failed without a verdict from the CA. Other nodes try before them.
+	// Unable lists the nodes whose attempts failed without a verdict from the CA. The nodes that are not listed get to
+	// try first.
 	Unable []string `json:"unable,omitempty"`
-	// Challenges holds the key authorizations for TLS-ALPN-01 challenges, so that all nodes can answer them.
+	// Challenges holds the key authorizations for TLS-ALPN-01 challenges, so that all nodes can answer the challenges.
 	Challenges map[string]string `json:"challenges,omitempty"`
-	Busy       bool              `json:"busy,omitempty"`      // Node is making an attempt, unless it crashed
+	Busy       bool              `json:"busy,omitempty"`      // the node named in Node is making an attempt, or crashed during one
 	Requested  bool              `json:"requested,omitempty"` // an operator wants a new certificate now
-	// OnDemand is set if no listener lists the domain, but a client requested it. Admitted is when it was permitted.
+	// OnDemand is set if a client requested the domain although no listener lists it. Admitted is when lbd permitted
+	// that request.
 	OnDemand  bool       `json:"on_demand,omitempty"`
 	Admitted  time.Time  `json:"admitted,omitzero"`
-	Requester netip.Addr `json:"requester,omitzero"` // that client's network
+	Requester netip.Addr `json:"requester,omitzero"` // the requesting client's network
 }
 
 const (
 	orderTimeout = 10 * time.Minute
-	maxTries     = 3 // attempts with the same order, since the CA may never complete it
+	maxTries     = 3 // most attempts per order, since the CA may never complete an order
 	keepOrder    = 30 * 24 * time.Hour
 	keepExpired  = 7 * 24 * time.Hour
 	spreadFor    = 15 * time.Second // how long an order waits until the other nodes can answer its challenges
@@ -96,7 +98,7 @@ type attempt struct {
 	client  *client
 	account acme.Account
 	records []txtRecord // DNS-01 records to remove afterwards
-	noDNS   error       // set if the update server is unreachable, so that other domains skip it
+	noDNS   error       // set if the update server is unreachable, so that other domains skip that server
 }
 
 // order makes one attempt to get a certificate, and records the result.
@@ -136,12 +138,13 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 	case ctx.Err() != nil, errors.Is(err, errOtherAccount): // not a failure; the next attempt, process or node continues at once
 		t.state.Failures, t.state.Next = before.Failures, m.now().UTC()
 	case t.state.Failures == 1 && errors.As(err, new(*proofError)) && !containsAll(nodes, m.challenged()):
-		// A node has joined in the meantime, and may have received the challenge before it had the answer. Retry at
+		// A node has joined in the meantime, and may have received the challenge before knowing the answer. Retry at
 		// once, at the cost of one validation.
 		t.state.URL, t.state.Rejected, t.state.Next = "", before.Rejected, m.now().UTC()
 	default:
 		wait := t.fail(err)
-		// Deferred until after the save, which could overwrite a change made in reaction to the event.
+		// The event is emitted only after the save, because the save could overwrite a change made in reaction to the
+		// event.
 		defer m.failed(names, err, t.state.Advice, wait)
 	}
 	if err := t.save(); err != nil {
@@ -150,7 +153,7 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 }
 
 func (t *attempt) save() error {
-	// The order record is what marks a certificate as on-demand, so it must not expire before the certificate.
+	// Only the order record marks a certificate as on-demand, so the record must not expire before the certificate.
 	expires := t.m.now().Add(keepOrder)
 	var issued certificate
 	t.m.storage.read(certificateKind+t.id, &issued)
@@ -160,7 +163,7 @@ func (t *attempt) save() error {
 	return t.m.storage.save(orderKind+t.id, 0, expires, t.state)
 }
 
-// fail records an error, plans the next attempt, and returns the time until then.
+// fail records an error, schedules the next attempt, and returns the time until that attempt.
 func (t *attempt) fail(err error) time.Duration {
 	t.state.Error, t.state.Advice = errorText(err), advise(err, t.a, t.m.opts.Node)
 	next := t.pause()
@@ -202,8 +205,8 @@ func (m *Manager) failed(names []string, err error, advice string, wait time.Dur
 // errNotDue ends a renewal that was started only because this node's clock is wrong.
 var errNotDue = errors.New("the renewal is not due")
 
-// errOtherAccount ends an attempt whose account key has been replaced by an older key from another node. The workers
-// answer challenges only for that key.
+// errOtherAccount ends an attempt whose account key has been replaced by an older key from another node. The attempt
+// cannot succeed, because the workers answer challenges only for the older key.
 var errOtherAccount = errors.New("another node has created the account")
 
 // challenged returns the nodes that may receive the CA's challenges, or nil on a standalone node.
@@ -252,7 +255,7 @@ func (t *attempt) run(ctx context.Context) error {
 	return t.finish(ctx, o)
 }
 
-// open continues the order of an earlier attempt, or creates one.
+// open continues the order from an earlier attempt, or creates a new order.
 func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, error) {
 	s := &t.state
 	if s.URL != "" && s.Account == thumbprint {
@@ -275,7 +278,7 @@ func (t *attempt) open(ctx context.Context, thumbprint string) (acme.Order, erro
 	o, err := t.client.NewOrder(ctx, t.account, request)
 	var problem acme.Problem
 	if request.Replaces != "" && errors.As(err, &problem) && problem.Type != acme.ProblemTypeRateLimited {
-		request.Replaces = "" // retry without it, since another order may have replaced that certificate
+		request.Replaces = "" // retry without this field, since another order may have replaced that certificate
 		o, err = t.client.NewOrder(ctx, t.account, request)
 	}
 	if err != nil {
@@ -299,8 +302,8 @@ func isAddress(name string) bool {
 	return err == nil
 }
 
-// awaitAnswers waits until the workers on all nodes can answer the challenges, and all nodes have the order's record so
-// that any of them could continue it. It gives up after spreadFor.
+// awaitAnswers waits until the workers on all nodes can answer the challenges. It also waits until all nodes have the
+// order's record, so that any node could continue the order. The wait ends after spreadFor.
 func (m *Manager) awaitAnswers(ctx context.Context) { m.await(ctx, m.answered) }
 
 // await triggers an exchange, and waits until met returns true or spreadFor has passed.
@@ -326,7 +329,7 @@ func (m *Manager) answered() bool {
 		m.replicas.all(func(s nodeState) bool { return s.Passive || s.Answers == answers && s.Active == active }))
 }
 
-// finish gets the certificate of an authorized order, and saves it.
+// finish gets and saves the certificate for an authorized order.
 func (t *attempt) finish(ctx context.Context, o acme.Order) error {
 	key, err := decodeKey(t.state.Key)
 	if err != nil {
@@ -381,7 +384,8 @@ func (m *Manager) isValid(id string) bool {
 	return m.storage.read(certificateKind+id, &issued) > 0 && m.now().Before(issued.NotAfter)
 }
 
-// check returns a chain's leaf certificate if it matches the order's key and domains and is currently valid.
+// check returns a chain's leaf certificate, provided that the leaf matches the order's key and domains and is currently
+// valid.
 func (t *attempt) check(chain []byte) (*x509.Certificate, error) {
 	pair, err := tls.X509KeyPair(chain, []byte(t.state.Key))
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 // temporaryLife is the lifetime of a self-signed certificate.
 const temporaryLife = 365 * 24 * time.Hour
 
-// selfSigned returns a self-signed certificate and its key, to serve until the CA has issued a real one.
+// selfSigned returns a self-signed certificate and its key. They are used until the CA has issued a real certificate.
 func selfSigned(names []string, now time.Time) []byte {
 	key := newKey()
 	serial := make([]byte, 16)

@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/gossip"
 )
 
-// Cluster is the part of the cluster that replicating the records needs.
+// Cluster lists the cluster methods that are needed to replicate the records.
 type Cluster interface {
 	gossip.Transport
 	Peers() []api.Peer            // this node included
@@ -24,9 +24,9 @@ type Cluster interface {
 	Handle(topic string, reply func(request []byte) ([]byte, error))
 }
 
-// Every node holds all records, but gossips only their digest. A node that sees an unknown digest fetches the newer
-// records from that peer. Each certificate is ordered by its owner, which is chosen among the live nodes by rendezvous
-// hashing.
+// Every node holds all records, but gossips only their digest. When a peer publishes an unknown digest, the node
+// fetches the newer records from that peer. Each certificate is ordered by its owner, which is chosen among the live
+// nodes by rendezvous hashing.
 const (
 	fetchesAtOnce = 3           // most peers fetched from in one exchange
 	maxFetchPause = time.Minute // longest retry delay after errors
@@ -39,18 +39,19 @@ type nodeState struct {
 	// Answers is the digest of the challenge answers that the node's workers give.
 	Answers string `json:"answers"`
 	digests
-	// Passive is set if the node has no listeners, like a witness. It keeps the records, but orders nothing and
-	// receives no challenges.
+	// Passive is set if the node has no listeners, like a witness. A passive node keeps the records, but orders nothing
+	// and receives no challenges.
 	Passive bool `json:"passive,omitempty"`
 }
 
-// digests are equal on nodes with the same records.
+// digests summarises a node's records. Nodes with the same records have equal digests.
 type digests struct {
 	All    uint64 `json:"all,omitempty"`    // covers all records; 0 if there are none
 	Active uint64 `json:"active,omitempty"` // covers the orders in progress
 }
 
-// replicas fetches the records of the other nodes. One goroutine uses it, except for the replies to peers.
+// replicas fetches the records of the other nodes. Only the methods that reply to peers run concurrently; a single
+// goroutine calls the rest.
 type replicas struct {
 	self    string
 	started time.Time
@@ -58,7 +59,7 @@ type replicas struct {
 	storage *Storage
 	members []string               // this node, followed by the live peers that are not passive
 	offers  map[string]uint64      // the digest of each live peer that has published its state
-	merged  map[uint64]bool        // peer digests whose records this node already has, or has newer versions of
+	merged  map[uint64]bool        // peer digests for which this node already has every record, or a newer version
 	failed  map[string]failedFetch // by peer
 	behind  bool                   // some peer's digest was still unmerged after the last exchange
 	passive time.Time              // when this node last had no listeners
@@ -124,13 +125,13 @@ func (r *replicas) exchange(ctx context.Context) error {
 // state.
 const membersTimeout = 30 * time.Second
 
-// activationTime is how long a node waits for its passive peers after it gets its first listeners. Those peers may have
-// just got listeners too.
+// activationTime is how long a node that gets its first listeners waits for its passive peers, because those peers may
+// have just got listeners too.
 const activationTime = 5 * time.Second
 
-// membersKnown reports whether every live peer has published its state, and this node has fetched their records.
-// Without this wait, nodes that start together would each own every record, and a new node would order certificates
-// that the others already have.
+// membersKnown reports whether every live peer has published its state, and this node has fetched the peers' records.
+// Orders wait until then. Without that wait, nodes that start together would each own every record, and a new node
+// would order certificates that the others already have.
 func (r *replicas) membersKnown() bool {
 	if hasPassive := len(r.members) <= len(r.offers); !r.cluster.Synced() || hasPassive && time.Since(r.passive) < activationTime {
 		return false
@@ -144,7 +145,7 @@ func (r *replicas) membersKnown() bool {
 // owner returns the live node that owns a record, as of the last exchange.
 func (r *replicas) owner(name string) string { return ownerAmong(r.members, name) }
 
-// rank returns how many live nodes come before this one in the line to own a record.
+// rank returns how many live nodes are ahead of this node in the line to own a record.
 func (r *replicas) rank(name string) (before int) {
 	own := digestOf(r.self, name)
 	for _, member := range r.members[1:] {
@@ -180,8 +181,8 @@ func digestOf(member, name string) []byte {
 // all reports whether each live node has published a state that meets a condition.
 func (r *replicas) all(meets func(nodeState) bool) bool { return len(r.except(meets)) == 0 }
 
-// except returns the live nodes whose published state does not meet a condition. This includes nodes that have just
-// started and published nothing yet.
+// except returns the live nodes whose published state does not meet a condition. The result includes nodes that have
+// just started and published nothing yet.
 func (r *replicas) except(meets func(nodeState) bool) (names []string) {
 	met := map[string]bool{}
 	for _, m := range stateTopic.Read(r.cluster) {

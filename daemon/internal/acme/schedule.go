@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// pauses are the times between attempts after errors. CAs permit about five failed validations
-// per name and hour.
+// pauses are the times between attempts after errors. They grow quickly, because CAs permit only about five failed
+// validations per name and hour.
 var pauses = []time.Duration{time.Minute, 5 * time.Minute, 15 * time.Minute, time.Hour, 3 * time.Hour, 12 * time.Hour}
 
 // maxPause limits the pause that a CA can request with Retry-After.
@@ -28,8 +28,8 @@ func pause(failures int) time.Duration {
 const minPause = 5 * time.Second
 
 // renewalPause is like pause, for a certificate that is about to expire. The argument `left` is the time until the
-// expiry. The pause is at most half of that time, so that a CA that recovers before the expiry gets another request.
-// Once the certificate has expired, `left` is negative, and the pauses grow again from the shortest.
+// expiry. The pause is at most half of that time, so that lbd tries again if the CA recovers before the expiry. Once
+// the certificate has expired, `left` is negative, and the pauses start again at the shortest and grow.
 func renewalPause(failures int, left time.Duration) time.Duration {
 	if left <= 0 {
 		return min(pause(failures), max(-left, pause(1)))
@@ -46,8 +46,8 @@ func (t *attempt) pause() time.Duration {
 	return renewalPause(t.state.Failures, issued.NotAfter.Sub(t.m.now()))
 }
 
-// waits reports whether the next attempt is not due yet. An attempt that is further away than maxPause was planned with
-// a wrong clock, and counts as due.
+// waits reports whether the next attempt is not due yet. An attempt that is scheduled more than maxPause ahead must
+// have been planned with a wrong clock, so it counts as due.
 func (o *order) waits(now time.Time) bool {
 	return now.Before(o.Next) && o.Next.Sub(now) <= maxPause
 }
@@ -57,8 +57,8 @@ func (o *order) isAtOtherCA(directory string) bool {
 	return o.Directory != "" && o.Directory != directory
 }
 
-// These set how often the CA is asked for a suggested renewal time. checkEvery applies if the CA names no interval, and
-// the other two bound the interval that it names.
+// These constants set how often the CA is asked for a suggested renewal time. checkEvery applies if the CA names no
+// interval. The other two constants are the lower and upper bounds for an interval that the CA names.
 const (
 	checkEvery = 6 * time.Hour
 	checkLeast = time.Hour
@@ -71,8 +71,8 @@ func (c *certificate) needsCheck(now time.Time) bool {
 	return !c.Check.IsZero() && (!now.Before(c.Check) || c.Check.Sub(now) > checkMost+skewFrom)
 }
 
-// follow adopts the renewal time that the CA suggests. If the window has not changed, the random time already chosen
-// within it is kept.
+// follow adopts the renewal time that the CA suggests. If the suggested window has not changed, the random time already
+// chosen within the window is kept.
 func (c *certificate) follow(suggestion acme.RenewalInfo, now time.Time) {
 	c.Check = now.Add(checkEvery).UTC()
 	if suggestion.RetryAfter != nil {
@@ -88,16 +88,16 @@ func (c *certificate) follow(suggestion acme.RenewalInfo, now time.Time) {
 	}
 }
 
-// delayRenewal makes sure that a new certificate is kept for at least an hour, or a third of its remaining lifetime if
-// that is less. Otherwise a CA that backdates certificates or suggests times in the past would get an endless stream of
-// orders.
+// delayRenewal makes sure that a new certificate is kept for at least an hour, or for a third of its remaining lifetime
+// if that is shorter. Without this minimum, a CA that backdates certificates or suggests times in the past would get an
+// endless stream of orders.
 func (c *certificate) delayRenewal(now time.Time) {
 	if least := now.Add(min(time.Hour, c.NotAfter.Sub(now)/3)); c.Renew.Before(least) {
 		c.Renew = least.UTC()
 	}
 }
 
-// leaf returns the certificate itself.
+// leaf returns the first certificate in the chain.
 func (c *certificate) leaf() (*x509.Certificate, error) {
 	pair, err := tls.X509KeyPair(c.PEM, c.PEM)
 	return pair.Leaf, err
@@ -117,12 +117,12 @@ func (m *Manager) checkRenewal(ctx context.Context, a *config.ACMESettings, id s
 			"renewal", issued.Renew, "err", errorText(err))
 	}
 	if m.storage.read(certificateKind+id, new(certificate)) != rank {
-		return // another node has renewed it meanwhile
+		return // another node has renewed the certificate meanwhile
 	}
 	before := issued.Window
 	issued.follow(suggestion, m.now())
 	if issued.Window == before {
-		m.storage.delayCheck(certificateKind+id, issued.Check) // not saved: 100 000 certificates would cause five writes a second
+		m.storage.delayCheck(certificateKind+id, issued.Check) // not saved, because 100 000 certificates would cause five writes a second
 		return
 	}
 	if err := m.storage.save(certificateKind+id, 0, issued.NotAfter.Add(keepExpired), issued); err != nil {
@@ -144,8 +144,8 @@ func (m *Manager) suggestedRenewal(ctx context.Context, a *config.ACMESettings, 
 	return c.GetRenewalInfo(ctx, leaf)
 }
 
-// replaced returns the identifier of the certificate that an order replaces, which exempts the order from the CA's rate
-// limits. That certificate must belong to the same account. Otherwise it returns "".
+// replaced returns the identifier of the certificate that an order replaces, or "" unless that certificate belongs to
+// the same account. An order that carries such an identifier is exempt from the CA's rate limits.
 func (t *attempt) replaced(thumbprint string) string {
 	var issued certificate
 	if t.m.storage.read(certificateKind+t.id, &issued) == 0 || issued.Account != thumbprint || issued.Check.IsZero() {
@@ -159,9 +159,9 @@ func (t *attempt) replaced(thumbprint string) string {
 	return id
 }
 
-// renewalTime returns when to renew a certificate if the CA suggests no time. That is after two thirds of its lifetime,
-// minus a random jitter of up to a twentieth, so that certificates issued on the same day are not all renewed in the
-// same hour.
+// renewalTime returns when to renew a certificate if the CA suggests no time. The result is two thirds into the
+// certificate's lifetime, minus a random jitter of up to a twentieth. The jitter keeps certificates that were issued on
+// the same day from all being renewed in the same hour.
 func renewalTime(leaf *x509.Certificate) time.Time {
 	life := leaf.NotAfter.Sub(leaf.NotBefore)
 	return leaf.NotBefore.Add(life*2/3 - rand.N(life/20+1))

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// A certificate's owner may be alive and still fail to obtain it, because its disk is full, its configuration lacks the
-// certificate, or it cannot reach the CA. The other nodes then take over, in rendezvous hashing order.
+// The node that owns a certificate may be alive and still fail to obtain the certificate. For example, the node's disk
+// may be full, its configuration may lack the certificate, or the CA may be unreachable from there. The other nodes
+// then take over, in rendezvous hashing order.
 
 // standbyStep is how long work must have been due before the next node in line starts it.
 const standbyStep = 2 * time.Minute
@@ -54,8 +55,8 @@ func (m *Manager) takesOver(record string, place int, due bool, now time.Time) b
 	return now.Sub(m.dueSince[record]) >= time.Duration(place)*standbyStep
 }
 
-// isUnattended reports whether a certificate is due and no node is ordering it. A change of CA is left to the owner,
-// because nodes configured with different CAs would keep replacing each other's certificates.
+// isUnattended reports whether a certificate is due and no node is ordering it. Only the owner reorders after a change
+// of CA, because nodes configured with different CAs would otherwise keep replacing each other's certificates.
 func (m *Manager) isUnattended(id, directory string, now time.Time) bool {
 	var o order
 	m.storage.read(orderKind+id, &o)

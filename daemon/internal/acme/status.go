@@ -11,7 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Renewals returns the state of each certificate in the running configuration, keyed by config.FileTitle of its file.
+// Renewals returns the state of each certificate in the running configuration. The key is the config.FileTitle of the
+// certificate's file.
 func (m *Manager) Renewals() map[string]api.Renewal {
 	members := []string{m.opts.Node}
 	if m.replicas != nil {
@@ -74,8 +75,8 @@ func (m *Manager) renewal(id, directory string) api.Renewal {
 	return r
 }
 
-// Renew orders a new certificate for a domain now, even if the last attempt failed a moment ago. It reports whether the
-// running configuration has such a certificate.
+// Renew orders a new certificate for a domain now, even if the last attempt failed a moment ago. found is false if the
+// running configuration has no certificate for the domain.
 func (m *Manager) Renew(domain string) (found bool, err error) {
 	m.mu.Lock()
 	c := m.config
@@ -99,8 +100,8 @@ func (m *Manager) Renew(domain string) (found bool, err error) {
 	return found, nil
 }
 
-// failuresForProblem is how many consecutive renewals must fail before the status reports a problem, since the CA may
-// just be down for a few minutes.
+// failuresForProblem is how many consecutive renewals must fail before the status reports a problem. One failure is not
+// enough, because the CA may just be down for a few minutes.
 const failuresForProblem = 3
 
 // Problems reports certificates that cannot be obtained or renewed, an unwritable disk and a wrong clock.

@@ -20,8 +20,8 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// Record is one value that is replicated to all nodes of a cluster. It is an account, the state of an order, or a
-// certificate with its key.
+// Record is one value that is replicated to all nodes of a cluster. The value is an account, the state of an order, or
+// a certificate with its key.
 type Record struct {
 	Name string `json:"name"` // account/ID, order/ID or certificate/ID
 	// Rank resolves conflicts between versions of a record. The version with the higher rank wins on every node.
@@ -37,7 +37,7 @@ func (r Record) compare(o Record) int {
 // Storage holds a node's records, in memory and on disk. In a cluster the files are encrypted.
 type Storage struct {
 	dir     string
-	secrets func() [][]byte // the first one encrypts, and all decrypt; without any, files are plain
+	secrets func() [][]byte // the first secret encrypts, and all decrypt; without secrets, files are not encrypted
 
 	mu      sync.Mutex // guards the fields below, and is held while records are written
 	records index
@@ -143,8 +143,8 @@ func (s *Storage) where(meets func(*entry) bool) (all []*entry) {
 	return all
 }
 
-// Put saves a record, unless the storage has one with a higher rank. It reports whether the storage
-// changed. After an error the storage is unchanged.
+// Put saves a record, unless the storage has a version with a higher rank. Put reports whether the storage changed.
+// After an error the storage is unchanged.
 func (s *Storage) Put(r Record) (changed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -158,8 +158,8 @@ func (s *Storage) Put(r Record) (changed bool, err error) {
 	return true, nil
 }
 
-// accept is like Put, for records from another node. It stores them in memory at once and leaves the saving to
-// maintain, so that the workers get them even if the disk is slow or full.
+// accept is like Put, for records from another node. It stores the records in memory at once and leaves the saving to
+// maintain, so that the workers get the records even if the disk is slow or full.
 func (s *Storage) accept(records []Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,8 +183,8 @@ func (s *Storage) unwritable() error {
 	return s.failure
 }
 
-// Restore adds the records from a backup, except where the storage has a higher-ranked version. If check is set, it
-// only validates them.
+// Restore adds the records from a backup, except where the storage has a higher-ranked version. If check is set, the
+// records are only validated.
 func (s *Storage) Restore(records []Record, check bool) error {
 	for _, r := range records {
 		if err := r.valid(); err != nil {
@@ -223,7 +223,7 @@ func (s *Storage) read(name string, v any) (rank uint64) {
 	return e.Rank
 }
 
-// delayCheck sets certificate.Check in this node's memory only, without saving or replicating it.
+// delayCheck sets certificate.Check in this node's memory only. The change is neither saved nor replicated.
 func (s *Storage) delayCheck(name string, until time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -234,7 +234,7 @@ func (s *Storage) delayCheck(name string, until time.Time) {
 	}
 }
 
-// save stores v as a new version of a record. Its rank is one above the old version's, with `least` as the minimum.
+// save stores v as a new version of a record. The new rank is the old rank plus one, or `least` if that is higher.
 func (s *Storage) save(name string, least uint64, expires time.Time, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
@@ -259,7 +259,7 @@ const (
 
 // maintain removes expired records, saves records received from other nodes, retries failed writes, and re-encrypts the
 // files after the cluster key has changed. An expired record that is still in use is kept, because the node's clock may
-// be wrong. more is true if there are files left to write.
+// be wrong. The result `more` is true if there are files left to write.
 func (s *Storage) maintain(now time.Time, used func(name string) bool) (more bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -293,7 +293,7 @@ func (s *Storage) maintain(now time.Time, used func(name string) bool) (more boo
 	return false, s.failure
 }
 
-// probeSize is the size in bytes of the file that tests the disk. It matches a large record.
+// probeSize is the size in bytes of the file that tests the disk. That is about the size of a large record.
 const probeSize = 16 << 10
 
 func (s *Storage) path(name string) string {
@@ -382,7 +382,7 @@ func openRecord(text []byte, secrets [][]byte) (r Record, err error) {
 	return r, r.valid()
 }
 
-// valid checks a record's name, because it becomes a file name.
+// valid checks a record's name, because the name is used as a file name.
 func (r Record) valid() error {
 	kind, id, _ := strings.Cut(r.Name, "/")
 	if !slices.Contains([]string{accountKind, orderKind, certificateKind}, kind+"/") || len(id) != idLength ||

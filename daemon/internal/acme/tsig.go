@@ -22,7 +22,8 @@ const tsigFudge = 300
 var algorithms = []string{"hmac-sha256", "hmac-sha512", "hmac-sha384", "hmac-sha224", "hmac-sha1"}
 
 // sendUpdate sends a dynamic update, signed with TSIG if there is a key (RFC 8945), and returns the response. A server
-// responds with BADKEY if its key uses a different algorithm. After that error, sendUpdate tries the next algorithm.
+// responds with BADKEY if it expects a different algorithm for the key. After that error, sendUpdate tries the next
+// algorithm.
 func (m *Manager) sendUpdate(ctx context.Context, client *dns.Client, u *config.DNSUpdate, update *dns.Msg) (*dns.Msg, error) {
 	if u.Key == "" {
 		response, _, err := client.ExchangeContext(ctx, update, u.Server)

@@ -19,8 +19,8 @@ const (
 	maxAddress    = 64                      // bytes, including the zone
 )
 
-// onlyAddresses skips backends whose address is not an IP address. Otherwise a registry could name a Unix socket on
-// this host, and so direct health checks that run as root to it.
+// onlyAddresses skips backends whose address is not an IP address. Without this check, a registry could name a Unix
+// socket on this host, and the health checks would connect to that socket as root.
 func onlyAddresses(all Answer) Answer {
 	out := Answer{Backends: make([]config.Backend, 0, len(all.Backends)), Skipped: slices.Clone(all.Skipped), Good: all.Good}
 	for _, b := range all.Backends {
@@ -53,8 +53,8 @@ func parseBackends(name string, text []byte) (Answer, error) {
 	return answer, err
 }
 
-// countTokens estimates the number of YAML tokens before the scanner allocates them. It counts each word, and each
-// punctuation mark other than a dot (YAML 1.2, section 5.3).
+// countTokens estimates the number of YAML tokens in text, before the scanner allocates memory for them. Each word
+// counts as a token, and so does each punctuation mark other than a dot (YAML 1.2, section 5.3).
 func countTokens(text []byte) (n int) {
 	inWord := false
 	for _, c := range text {
@@ -67,7 +67,7 @@ func countTokens(text []byte) (n int) {
 	return n
 }
 
-// valueLimit is a JSON reader that fails after maxValues values. It estimates their number by counting commas.
+// valueLimit is a JSON reader that fails after maxValues values. It estimates the number of values by counting commas.
 type valueLimit struct {
 	io.Reader
 	values int
@@ -82,5 +82,5 @@ func (l *valueLimit) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// maxKept limits how many bytes the changes received during one watch can add to a source's state.
+// maxKept limits how many bytes a source's state may grow through the changes received during one watch.
 const maxKept = 16 << 20

@@ -11,12 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// consulWait is how long Consul holds a blocking query before it answers without a change. Consul adds up to a
-// sixteenth as jitter.
+// consulWait is how long Consul holds a blocking query open if nothing changes. Consul adds up to a sixteenth of this
+// time as jitter.
 const consulWait = time.Minute
 
-// consul is a source for the healthy instances of a service in Consul. It waits for changes by
-// blocking queries.
+// consul is a source for the healthy instances of a service in Consul. The source uses blocking queries to wait for
+// changes.
 type consul struct {
 	api   *registry
 	path  string // the query's path and parameters
@@ -45,8 +45,8 @@ type consulInstance struct {
 	Checks []struct{ Status string } // includes the checks of the node
 }
 
-// weight returns the instance's weight as Consul's own DNS would. A check in the warning state selects the Warning
-// weight, and only a worse state makes the instance unusable.
+// weight returns the instance's weight as Consul's own DNS would. If a health check is in the warning state, the
+// Warning weight applies. Only a worse state makes the instance unusable.
 func (i *consulInstance) weight() (weight int, isUsable bool) {
 	weight = i.Service.Weights.Passing
 	for _, check := range i.Checks {

@@ -1,10 +1,10 @@
-// Package discover follows backends whose addresses change without an edit of the configuration, as with
-// containers or autoscaling. It finds them in DNS, in a file, on an HTTP server or in a registry such as Consul.
+// Package discover follows backends whose addresses change without an edit of the configuration, as with containers or
+// autoscaling. It finds the backends in DNS, in a file, on an HTTP server or in a registry such as Consul.
 //
-// A Set watches sources and keeps the last good answer of each: a source that fails, or finds nothing, removes no
-// backend, and an unusable entry affects no other one. It reports changes only. The methods of Set may be called
-// concurrently. A new kind of source is a file with a Source, a field of config.Discovery and a line in Open.
-// Start at Source and Set.
+// A Set watches sources and keeps the last good answer from each. So no backend is removed when a source fails or finds
+// nothing, and an unusable entry does not affect the other entries. The Set reports only changes. Its methods may be
+// called concurrently. To add a kind of source, write a file that implements Source, add a field to config.Discovery,
+// and add a line to Open. Start reading at Source and Set.
 //
 // Package node gives its Set the sources of each configuration, and merges the answers into the pools.
 package discover
@@ -26,17 +26,18 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Source returns backends. One goroutine at a time calls it.
+// Source returns backends. Its methods are called by one goroutine at a time.
 type Source interface {
-	// Find looks up the backends once. An empty answer without an error means that there are none.
+	// Find looks up the backends once. An empty answer without an error means that there are no backends.
 	Find(context.Context) (Answer, error)
 }
 
 // Watcher is a source that can push its changes.
 type Watcher interface {
 	Source
-	// Watch continues from the last Find. It reports the backends once the source has accepted the request, and again
-	// after each change. It returns when ctx ends, when the connection closes or fails, or when a new Find is needed.
+	// Watch continues from the last Find. It calls report with the backends once the source has accepted the request,
+	// and again after each change. Watch returns when ctx ends, when the connection closes or fails, or when a new Find
+	// is needed.
 	Watch(ctx context.Context, report func(Answer)) error
 }
 
@@ -87,12 +88,12 @@ const (
 	askTime   = 10 * time.Second // timeout for a lookup, including its retries
 	soonest   = 200 * time.Millisecond
 	latest    = time.Hour
-	backOff   = time.Second // delay after the first failure; doubles with each further one
+	backOff   = time.Second // delay after the first failure; doubles with each further failure
 	backOffTo = 30 * time.Second
 )
 
-// These limits apply to DNS sources. TTLs cannot be relied on. For example, Docker's is 10 minutes, even for a
-// container that is about to go away.
+// These limits apply to DNS sources, because TTLs cannot be relied on. For example, Docker's TTL is 10 minutes, even
+// for a container that is about to go away.
 const (
 	dnsEvery    = 9 * time.Second  // maximum time between lookups
 	refreshRest = time.Second      // minimum time between lookups that Refresh triggers
@@ -101,25 +102,26 @@ const (
 
 // These limits apply to the connections on which sources push changes.
 const (
-	// maxWatching stays below the 200 connections that a Consul agent accepts from one address. Any further sources are
-	// polled every pollEvery.
+	// maxWatching limits concurrent watches, to stay below the 200 connections that a Consul agent accepts from one
+	// address. Any further sources are polled every pollEvery.
 	maxWatching = 150
 	pollEvery   = 10 * time.Second
-	// watchTime is how long a watch runs before a full lookup verifies the state built from its changes.
+	// watchTime is how long a watch runs. Afterwards a full lookup verifies the state that was built from the watch's
+	// changes.
 	watchTime = 5 * time.Minute
 )
 
 // Options configures a Set. The zero value is usable.
 type Options struct {
-	// Note receives an event when a source begins to fail, recovers or skips entries. It must
-	// not block. It may be nil.
+	// Note receives an event when a source begins to fail, recovers or skips entries. Note must not block, and may be
+	// nil.
 	Note func(lb.Event)
 	Open func(config.Discovery) Source // defaults to this package's Open
-	// Funcs maps each name that a source may give in config.Discovery.Func to its function.
+	// Funcs maps the names that config.Discovery.Func may use to the program's functions.
 	Funcs map[string]public.DiscoverFunc
 }
 
-// Set watches sources. New makes one, and Close ends it.
+// Set watches sources. Create it with New, and stop it with Close.
 type Set struct {
 	note          func(lb.Event)
 	open          func(config.Discovery) Source
@@ -146,9 +148,9 @@ type watch struct {
 	asked   chan struct{} // closed after the first lookup
 
 	last          []config.Backend // sorted; the last good answer
-	answered      time.Time        // when the last good answer arrived; zero if none has in this process
-	skipped       int              // number of unusable entries in that answer
-	reasons       string           // the errors for the first maxReasons of them
+	answered      time.Time        // when the last good answer arrived; zero if this process has received none
+	skipped       int              // number of unusable entries in the last good answer
+	reasons       string           // the errors for the first maxReasons unusable entries
 	err           error            // nil if the last lookup succeeded
 	failing       time.Time        // when the current run of failures began
 	missing       bool             // see api.SourceStatus
@@ -180,8 +182,8 @@ func (s *Set) Close() {
 	s.running.Wait()
 }
 
-// Recall restores the answers that an earlier process saved, by source. They are valid until
-// the source answers.
+// Recall restores the answers that an earlier process saved, keyed by source. A restored answer is used until its
+// source answers again.
 func (s *Set) Recall(found map[string][]config.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -205,8 +207,8 @@ func (s *Set) Follow(want []config.Discovery) {
 	}
 }
 
-// Await adds sources, and waits until each has been looked up once or ctx ends. The next Follow decides which of them
-// stay.
+// Await adds sources, and waits until each has been looked up once or ctx ends. The next call to Follow decides which
+// sources stay.
 func (s *Set) Await(ctx context.Context, want []config.Discovery) {
 	s.mu.Lock()
 	var asked []chan struct{}
@@ -223,7 +225,7 @@ func (s *Set) Await(ctx context.Context, want []config.Discovery) {
 	}
 }
 
-// watch finds or starts the watch of a source; call it with mu held.
+// watch returns the watch for a source, and starts one if necessary. The caller holds mu.
 func (s *Set) watch(d config.Discovery) *watch {
 	name := d.String()
 	if w := s.watches[name]; w != nil {
@@ -244,7 +246,8 @@ func (s *Set) watch(d config.Discovery) *watch {
 	return w
 }
 
-// Refresh triggers a new lookup for the DNS sources among sources, at most once a second each. It does not wait.
+// Refresh triggers a new lookup for each given source that uses DNS, at most once a second per source. Refresh does not
+// wait for the results.
 func (s *Set) Refresh(sources []config.Discovery) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -330,7 +333,7 @@ func (s *Set) runWatch(ctx context.Context, w *watch) {
 }
 
 // await runs the source's Watch, and returns the time until the next lookup. If maxWatching watches are already
-// running, it returns at once, so the source is polled instead.
+// running, await returns at once, so the source is polled instead.
 func (s *Set) await(ctx context.Context, w *watch, source Watcher, pause time.Duration) time.Duration {
 	select {
 	case s.watching <- struct{}{}:
@@ -430,8 +433,8 @@ func (s *Set) noteSkipped(w *watch, all []error) {
 // maxReasons is how many skipped entries the status names.
 const maxReasons = 3
 
-// failed records a failed lookup, keeping the last answer, and returns the time until the next attempt. Call it with mu
-// held.
+// failed records a failed lookup, keeping the last answer, and returns the time until the next attempt. The caller
+// holds mu.
 func (s *Set) failed(w *watch, err error) time.Duration {
 	w.failures++
 	if w.err == nil {
@@ -460,8 +463,8 @@ func (s *Set) failed(w *watch, err error) time.Duration {
 	return pause + rand.N(pause/4)
 }
 
-// tidy sorts an answer and keeps one backend per address, so that a DNS server rotating its records does not look like
-// a change.
+// tidy sorts an answer and keeps one backend per address, so that the answer does not seem to change when a DNS server
+// rotates its records.
 func tidy(found []config.Backend) []config.Backend {
 	out := slices.Clone(found)
 	slices.SortStableFunc(out, func(a, b config.Backend) int { return strings.Compare(a.Address, b.Address) })
@@ -475,5 +478,5 @@ func (s *Set) signal() {
 	}
 }
 
-// errNothing reports an empty answer from a source where that is probably a mistake.
+// errNothing reports an empty answer from a kind of source for which an empty answer is probably a mistake.
 var errNothing = errors.New("the name has no address")

@@ -17,7 +17,8 @@ import (
 )
 
 // These settings apply to the DNS queries that this package sends itself, for SRV records and for sources that name
-// their own servers. The standard library does not expose TTLs or additional records.
+// their own servers. The package sends its own queries because the standard library does not expose TTLs or additional
+// records.
 const (
 	resolvConf = "/etc/resolv.conf"
 	tryTime    = 2 * time.Second
@@ -30,8 +31,8 @@ type resolver struct {
 	search  func(name string) []string // returns the fully qualified names to try
 }
 
-// newResolver returns a resolver for the given servers, or else for those in /etc/resolv.conf. The file may change, so
-// each lookup calls it again.
+// newResolver returns a resolver for the given servers, or else for the servers in /etc/resolv.conf. That file may
+// change, so each lookup calls newResolver again.
 func newResolver(servers []netip.AddrPort) (*resolver, error) {
 	if len(servers) > 0 {
 		r := &resolver{search: func(name string) []string { return []string{dns.Fqdn(name)} }}
@@ -138,7 +139,8 @@ type host struct {
 }
 
 // find returns the host's addresses and their remaining TTL. If the lookup fails for only one of A and AAAA, the
-// previous addresses of that type are kept. If both fail, it returns all previous addresses together with the error.
+// previous addresses of that type are kept. If both lookups fail, find returns all previous addresses together with the
+// error.
 func (h *host) find(ctx context.Context, r *resolver) ([]netip.Addr, time.Duration, error) {
 	var all []netip.Addr
 	var failed, missing error
@@ -162,7 +164,7 @@ func (h *host) find(ctx context.Context, r *resolver) ([]netip.Addr, time.Durati
 	return all, good, nil
 }
 
-// remember replaces the last known addresses, for example with those from additional records.
+// remember replaces the last known addresses, for example with the addresses from additional records.
 func (h *host) remember(all []netip.Addr) {
 	h.last[0] = slices.DeleteFunc(slices.Clone(all), netip.Addr.Is6)
 	h.last[1] = slices.DeleteFunc(slices.Clone(all), netip.Addr.Is4)
@@ -178,7 +180,7 @@ func addresses(records []dns.RR) []netip.Addr {
 	return all
 }
 
-// address returns the address of an A or AAAA record, if it has one.
+// address returns the address in rr, if rr is an A or AAAA record with an address.
 func address(rr dns.RR) (netip.Addr, bool) {
 	var ip net.IP
 	switch rr := rr.(type) {
@@ -205,11 +207,12 @@ func newHosts(d config.Discovery) *hosts {
 	return &hosts{host: host{name: name}, port: uint16(n), servers: d.Servers, lookup: hostResolver.LookupNetIP}
 }
 
-// hostResolver follows /etc/nsswitch.conf, /etc/hosts and /etc/resolv.conf. It needs StrictErrors, or a failed query
-// would move on to the next search domain and could find the wrong server.
+// hostResolver follows /etc/nsswitch.conf, /etc/hosts and /etc/resolv.conf. Without StrictErrors, the resolver would
+// move on to the next search domain after a failed query, and could find the wrong server.
 var hostResolver = &net.Resolver{PreferGo: true, StrictErrors: true}
 
-// hostsEvery is the interval between lookups with hostResolver, which caches its configuration files for the same time.
+// hostsEvery is the interval between lookups with hostResolver. That resolver caches its configuration files for
+// equally long.
 const hostsEvery = 5 * time.Second
 
 // askHost resolves the name the way other programs on this host do.

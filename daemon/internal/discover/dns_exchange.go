@@ -16,8 +16,8 @@ const udpSize = 1232
 // errTruncated reports a truncated UDP response.
 var errTruncated = errors.New("the response over UDP is truncated")
 
-// exchange queries one server over UDP, and over TCP if the response may lack records. It repeats the
-// query without EDNS if the server does not support that.
+// exchange queries one server over UDP, and again over TCP if the response may lack records. If the server does not
+// support EDNS, the query is repeated without EDNS.
 func exchange(ctx context.Context, server, full string, kind uint16) (*dns.Msg, error) {
 	question := new(dns.Msg).SetQuestion(full, kind)
 	question.SetEdns0(udpSize, false)
@@ -39,8 +39,9 @@ func exchange(ctx context.Context, server, full string, kind uint16) (*dns.Msg, 
 	return reply, err
 }
 
-// isNearlyFull reports whether a response of size bytes may have had no room for more records. Some servers omit
-// records without setting the TC bit, and all may do so for additional records (RFC 2181, section 9).
+// isNearlyFull reports whether a response with the given size in bytes may have had no room for more records. Some
+// servers omit records without setting the TC bit, and any server may omit additional records in that way (RFC 2181,
+// section 9).
 func isNearlyFull(reply *dns.Msg, size int) bool {
 	limit := dns.MinMsgSize
 	if o := reply.IsEdns0(); o != nil {
@@ -49,8 +50,8 @@ func isNearlyFull(reply *dns.Msg, size int) bool {
 	return size > limit*3/4
 }
 
-// overUDP returns a response with its size in bytes. The error is errCut if it has the TC bit, ends
-// within a record, or has fewer records than its header counts.
+// overUDP returns a response and the response's size in bytes. The error is errTruncated if the response has the TC
+// bit, ends within a record, or has fewer records than its header announces.
 func overUDP(ctx context.Context, server string, question *dns.Msg) (*dns.Msg, int, error) {
 	ctx, cancel := context.WithTimeout(ctx, tryTime)
 	defer cancel()

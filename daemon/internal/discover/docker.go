@@ -83,8 +83,8 @@ func (d *docker) backendOf(c container) (config.Backend, error) {
 	return backend(address, port)
 }
 
-// Watch lists the containers again after each event. It does so twice, because Docker sends the event for a pause
-// before its list shows the new state.
+// Watch lists the containers twice after each event. The second listing is needed because Docker sends the event for a
+// pause before the list shows the new state.
 func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 	res, err := d.api.do(ctx, http.MethodGet, d.events, nil)
 	if err != nil {
@@ -112,7 +112,7 @@ func (d *docker) Watch(ctx context.Context, report func(Answer)) error {
 	return follow(ctx, res.Body, event, list)
 }
 
-// address returns the container's address in a network. By default it uses the network with which the container was
+// address returns the container's address in a network. The default is the network with which the container was
 // started. A container on the host network gets the loopback address.
 func (c container) address(network string) (string, error) {
 	if c.HostConfig.NetworkMode == "host" {
@@ -130,7 +130,8 @@ func (c container) address(network string) (string, error) {
 	return cmp.Or(n.IPAddress, n.GlobalIPv6Address), nil
 }
 
-// port returns the port that the image or the command line declares. There must be exactly one for the protocol.
+// port returns the port that the image or the command line declares. Exactly one port must be declared for the
+// protocol.
 func (c container) port(udp bool) (int, error) {
 	ports := map[string][]int{}
 	for _, p := range c.Ports {

@@ -26,12 +26,13 @@ type etcd struct {
 
 func newEtcd(d config.Discovery) *etcd {
 	e := &etcd{api: newRegistry(d, "http://127.0.0.1:2379"), from: []byte(d.Etcd.Prefix), to: prefixEnd(d.Etcd.Prefix)}
-	// Make a member without a leader end the watch, because it no longer receives changes.
+	// This header makes an etcd member end the watch when the member has no leader, because such a member no longer
+	// receives changes.
 	e.api.header = http.Header{"Grpc-Metadata-Hasleader": {"true"}}
 	return e
 }
 
-// prefixEnd returns the first key after all keys with the prefix. For an empty prefix it returns "\x00", which etcd
+// prefixEnd returns the first key after all keys with the prefix. For an empty prefix the result is "\x00", which etcd
 // takes as the end of all keys. The prefix is UTF-8, so incrementing its last byte cannot overflow.
 func prefixEnd(prefix string) []byte {
 	end := []byte(prefix)
@@ -63,7 +64,8 @@ type (
 			Created  bool   `json:"created"`
 			Canceled bool   `json:"canceled"`
 			Reason   string `json:"cancel_reason"`
-			// Oldest revision that etcd still has, if the watch began before it.
+			// Compacted is the oldest revision that etcd still has. It is set if the watch asked for an even older
+			// revision.
 			Compacted int64 `json:"compact_revision,string"`
 			Events    []struct {
 				Type string   `json:"type"`

@@ -15,9 +15,9 @@ const (
 	maxFile    = 4 << 20
 )
 
-// file is a source that reads a list of backends from a file. It detects changes by comparing contents, because the
-// file may be rewritten in place, replaced, or be a symbolic link that changes. New content takes effect only when two
-// reads in a row return it, because a program may still be writing.
+// file is a source that reads a list of backends from a file. Changes are detected by comparing contents, because the
+// file may be rewritten in place, be replaced, or be a symbolic link that changes. New content takes effect only when
+// two consecutive reads agree, because a program may still be writing.
 type file struct {
 	path string
 

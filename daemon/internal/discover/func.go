@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config/render"
 )
 
-// funcEvery is how long to wait before calling a program's discovery function again after it has returned nil.
+// funcEvery is the pause before a program's discovery function is called again, after the function has returned nil.
 const funcEvery = 5 * time.Second
 
 // runFunc is the counterpart of runWatch for a program's discovery function, which sends its lists whenever it likes.
@@ -38,8 +38,8 @@ func (s *Set) runFunc(ctx context.Context, w *watch, find public.DiscoverFunc) {
 	}
 }
 
-// followFunc calls find once, and passes each list that it sends to learn. It returns when ctx ends, even if find does
-// not.
+// followFunc calls find once, and passes each list from find to learn. followFunc returns when ctx ends, even if find
+// is still running.
 func followFunc(ctx context.Context, find public.DiscoverFunc, learn func(Answer, error) time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -149,7 +149,7 @@ func (k *kubernetes) all() Answer {
 			if port == 0 || len(e.Addresses) == 0 || !ready && (e.Conditions.Serving == nil || !*e.Conditions.Serving) {
 				continue
 			}
-			b, err := backend(e.Addresses[0], port) // all its addresses belong to the same endpoint
+			b, err := backend(e.Addresses[0], port) // the first address is enough, because all of them belong to the same endpoint
 			b.Backup = !ready
 			if ready || err != nil {
 				found.add("endpoint slice "+name, b, err)
@@ -158,13 +158,13 @@ func (k *kubernetes) all() Answer {
 			}
 		}
 	}
-	found.Backends = append(found.Backends, spare...) // an address can be in two slices for a moment; the first one counts
+	found.Backends = append(found.Backends, spare...) // an address can be in two slices for a moment; its first occurrence counts
 	return found
 }
 
-// port returns the TCP or UDP port that want names by name or number. If want is empty, it returns the only port for
-// the protocol. The result is 0 if the slice has no ports, which happens when its pods lack the port that the service
-// names.
+// port returns the TCP or UDP port whose name or number is want. If want is empty, the slice's only port for the
+// protocol is returned. The result is 0 if the slice has no ports, which happens when the pods lack the port that the
+// service names.
 func (s endpointSlice) port(want string, udp bool) (int, error) {
 	protocol := "TCP"
 	if udp && slices.ContainsFunc(s.Ports, func(p endpointPort) bool { return p.Protocol == "UDP" }) {

@@ -32,7 +32,7 @@ const (
 
 // registry sends requests to the HTTP servers of a registry.
 type registry struct {
-	urls   []string // the first one is in use; a failure moves it to the end
+	urls   []string // the first URL is in use; after a failure, that URL moves to the end
 	socket string   // if set, all requests go to this Unix socket
 	header http.Header
 	token  string   // path of the token file, if any
@@ -40,7 +40,7 @@ type registry struct {
 
 	secret        string   // the token file's content
 	authorization string   // the Authorization header's value
-	texts         [][]byte // the contents of files with which client was created
+	texts         [][]byte // the file contents from which client was created
 	client        *http.Client
 }
 
@@ -113,8 +113,7 @@ func (a *registry) secure(texts [][]byte) (*tls.Config, error) {
 	return c, nil
 }
 
-// newClient returns a client that detects a dead server within a minute, also while it waits for
-// changes.
+// newClient returns a client that detects a dead server within a minute, even during a request that waits for changes.
 func (a *registry) newClient(secure *tls.Config) *http.Client {
 	dialer := net.Dialer{
 		Timeout: dialTime, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 10 * time.Second, Count: 3},
@@ -146,7 +145,7 @@ func (a *registry) request(ctx context.Context, method, url string, body []byte)
 	return req, nil
 }
 
-// do sends a request, and returns the response if its status is 200.
+// do sends a request, and returns the response if the status is 200.
 func (a *registry) do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
 	req, err := a.request(ctx, method, a.urls[0]+path, body)
 	if err != nil {

@@ -40,7 +40,7 @@ type target struct {
 	err       error
 }
 
-// Find looks up the SRV records and their targets' addresses. It skips targets without an address. A target whose
+// Find looks up the SRV records and their targets' addresses. Targets without an address are skipped. A target whose
 // lookup fails keeps its last addresses. Find fails if no lookup yields an address.
 func (s *records) Find(ctx context.Context) (Answer, error) {
 	r, err := newResolver(s.servers)
@@ -73,7 +73,7 @@ func (s *records) Find(ctx context.Context) (Answer, error) {
 	return out, nil
 }
 
-// usable returns the records with a target, with the best priority first.
+// usable returns the records that have a target, sorted with the best priority first.
 func usable(found []dns.RR) []*target {
 	var all []*target
 	for _, rr := range found {
@@ -129,7 +129,8 @@ func additionalAddresses(extra []dns.RR, name string) ([]netip.Addr, time.Durati
 	return all, good
 }
 
-// addTo adds a target's backends to an answer. They are backups unless the target has the best priority.
+// addTo adds a target's backends to an answer. The backends are marked as backups unless the target has the best
+// priority.
 func (t *target) addTo(out *Answer, all []*target) {
 	out.Good = min(out.Good, t.good)
 	switch {
@@ -156,8 +157,8 @@ func (t *target) weight(all []*target) int {
 	return scaleWeight(int(t.Weight), most)
 }
 
-// scaleWeight scales the weight w down, by the factor that brings the source's largest weight, `most`, within
-// maxWeight. The result is at least 1. For example, 30000 becomes 500 if most is 60000.
+// scaleWeight scales the weight w down. `most` is the source's largest weight, and the factor is chosen so that `most`
+// would become at most maxWeight. The result is at least 1. For example, 30000 becomes 500 if `most` is 60000.
 func scaleWeight(w, most int) int {
 	if most > maxWeight {
 		w = w * maxWeight / most

@@ -12,11 +12,11 @@ import (
 // reportEvery is the minimum time between two reports from a source that changes often.
 const reportEvery = time.Second
 
-// errFindAgain ends a stream and asks for a new lookup. It does not count as a failure.
+// errFindAgain ends a stream and asks for a new lookup. This error does not count as a failure.
 var errFindAgain = errors.New("the source no longer has the changes since the last lookup")
 
-// follow decodes the JSON values of a response until it ends. It passes each to apply, and calls
-// report after changes, at most every reportEvery. If report returns true, follow calls it again.
+// follow decodes JSON values from a response body until the body ends. It passes each value to apply, and calls report
+// after changes, at most every reportEvery. If report returns true, report is called once more after reportEvery.
 func follow[T any](
 	ctx context.Context, body io.Reader, apply func(T) (changed bool, err error), report func() (again bool, err error),
 ) error {
@@ -54,7 +54,7 @@ func follow[T any](
 	}
 }
 
-// decodeAll sends the JSON values of a response, until it or ctx ends.
+// decodeAll sends each JSON value in body to the channel, until body or ctx ends.
 func decodeAll[T any](ctx context.Context, body io.Reader, values chan<- T) error {
 	counted := &valueLimit{Reader: body}
 	limited := &io.LimitedReader{R: counted}

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 )
 
-// These are thresholds for the free space in data_dir, in bytes. The gap between them is larger than a new member's
-// data, so that a node does not keep joining and leaving.
+// These are thresholds for the free space in data_dir, in bytes. The gap between the thresholds is larger than a new
+// member's data, so that a node does not keep joining and leaving.
 const (
 	joinSpace  = 64 << 20 // needed to become a member
 	leaveSpace = 16 << 20 // below this, a voter gives up its vote while it can still write
@@ -32,7 +32,8 @@ type saved struct {
 	Keys   []string `json:"keys,omitempty"`   // result of fingerprints
 }
 
-// fingerprints identifies the node's cluster, by one digest of the cluster name with each cluster key.
+// fingerprints identifies the node's cluster. For each cluster key, it returns a digest of that key and the cluster's
+// name.
 func (m *Manager) fingerprints() (all []string) {
 	for _, secret := range m.opts.Cluster.StoreSecrets() {
 		all = append(all, fmt.Sprintf("%.8x", sha256.Sum256(append([]byte(m.opts.ClusterName+" "), secret...))))
@@ -41,7 +42,7 @@ func (m *Manager) fingerprints() (all []string) {
 }
 
 // noteMove handles a node that may have moved to another cluster. It lowers the precedence of the node's saved store,
-// so that the other nodes' store wins. It deletes nothing, because a new key or name for the same cluster looks just
+// so that the other nodes' store wins. Nothing is deleted, because a new key or name for the same cluster looks just
 // like a move.
 func (m *Manager) noteMove() {
 	now := m.fingerprints()
@@ -61,7 +62,7 @@ func (m *Manager) save() error {
 // dir returns a directory below data_dir/store.
 func (m *Manager) dir(name string) string { return filepath.Join(m.opts.DataDir, "store", name) }
 
-// retire moves a replaced store's data aside for diagnosis. It is kept until the next store is replaced.
+// retire moves a replaced store's data aside for diagnosis. The data is kept until the next store is replaced.
 func (m *Manager) retire(old identity) {
 	if _, err := os.Stat(m.dir(old.name())); err == nil {
 		m.report("keep the data of the replaced store",
@@ -89,17 +90,18 @@ func checkSpace(dir string, least uint64) error {
 	return nil
 }
 
-// emptyDir creates a directory, or removes its content.
+// emptyDir creates a directory, or empties the directory if it exists.
 func emptyDir(dir string) error { return errors.Join(removeAll(dir), os.MkdirAll(dir, 0o700)) }
 
-// removeAll removes a member's files. It takes ownership of them first, which is necessary without CAP_DAC_OVERRIDE, as
+// removeAll removes a member's files. It takes ownership of the files first, because lbd may lack CAP_DAC_OVERRIDE, as
 // in some containers.
 func removeAll(dir string) error {
 	_ = chownAll(dir, os.Geteuid(), os.Getegid()) // if this fails, RemoveAll reports the error
 	return os.RemoveAll(dir)
 }
 
-// chownAll changes the owner of everything in dir. It follows no link out of dir, whose owner is less trusted than lbd.
+// chownAll changes the owner of everything in dir. Links that lead out of dir are not followed, because dir's owner is
+// less trusted than lbd.
 func chownAll(dir string, uid, gid int) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	claimFor     = time.Second // how long a claim is announced; gossip reaches all nodes several times over
+	claimFor     = time.Second // how long a claim is announced; several times what gossip needs to reach all nodes
 	foundTimeout = 90 * time.Second
 )
 
 var errExists = errors.New("the cluster already has a store")
 
-// Create starts the store with this node as its first voter. It fails if a peer already knows of a store, or creates
-// one at the same time. Client works afterwards in these cases too.
+// Create starts the store with this node as the first voter. Create fails if a peer already knows of a store, or
+// creates a store at the same time. Even then, Client works afterwards, and uses the peer's store.
 func (m *Manager) Create(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, foundTimeout)
 	defer cancel()
@@ -36,8 +36,9 @@ func (m *Manager) Create(ctx context.Context) error {
 	})
 }
 
-// Recover replaces a store that has lost its quorum with a new one whose only voter is this node. The data comes from
-// the local voter, or else from the newest backup, or else the store starts empty. source says which.
+// Recover replaces a store that has lost its quorum. This node becomes the only voter of the new store. The data comes
+// from the local voter, or else from the newest backup, or else the store starts empty. The result `source` says where
+// the data came from.
 func (m *Manager) Recover(ctx context.Context) (source string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, foundTimeout)
 	defer cancel()
@@ -98,9 +99,9 @@ func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source strin
 	return "the configuration that the nodes run", m.createStore(ctx, id, "", nil)
 }
 
-// claimed announces that this node is about to create a store, and then calls the function `found`. If another node
-// gets there first, claimed returns the error passed as `lost` instead. Two nodes that cannot reach each other both
-// succeed, and Manager.choose later selects one of their stores.
+// claimed announces that this node is about to create a store, and then calls the function `found`. If another node's
+// claim wins, claimed returns the error passed as `lost` instead. If two nodes cannot reach each other, both create a
+// store, and Manager.choose later selects one of the stores.
 func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
 	m.notBefore = (time.Time{})
 	if m.unfit() != nil {
@@ -133,9 +134,9 @@ func (m *Manager) claimed(ctx context.Context, id identity, lost error, found fu
 	}
 }
 
-// createStore creates a store by copying the member directory named by `from`. Without such a directory, it fills the
-// store with entries. The node stays in the old store until the new one is complete, so a failure or a crash changes
-// nothing.
+// createStore creates a store by copying the member directory named by `from`. Without such a directory, the new store
+// is filled from the argument `entries`. The node stays in the old store until the new store is complete, so a failure
+// or a crash changes nothing.
 func (m *Manager) createStore(ctx context.Context, id identity, from string, entries []entry) (err error) {
 	m.stopProcess()
 	dir, mode := m.dir(id.name()), "create"
@@ -167,7 +168,7 @@ func (m *Manager) createStore(ctx context.Context, id identity, from string, ent
 	return nil
 }
 
-// bootstrap starts the first member of a store, and fills it.
+// bootstrap starts the first member of a store, and writes the entries to the store.
 func (m *Manager) bootstrap(ctx context.Context, id identity, mode string, entries []entry) (roster, error) {
 	credentials, err := newCredentials(id, m.opts.Cluster.StoreSecrets())
 	if err != nil {

@@ -24,11 +24,11 @@ const (
 	barFor      = time.Minute      // how long a learner that failed to catch up is skipped, so that others get a turn
 )
 
-// lead performs the next membership change if the local member is the leader. It reports whether the membership is
+// lead performs the next membership change if the local member is the leader. The result says whether the membership is
 // still changing.
 func (m *Manager) lead(ctx context.Context) (changing bool) {
 	if m.saved.Member == 0 || m.noQuorum != nil {
-		m.lastWorked = nil // without a quorum no voter works, so do not hold that against any of them
+		m.lastWorked = nil // no voter can work without a quorum, so this time does not count as a voter's downtime
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
@@ -55,8 +55,9 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	return true
 }
 
-// takeOver moves the leadership to the local voter if the leader's lbd is not running. Only the leader's lbd makes
-// membership changes, so they would stop until the leadership moves. Only the first working voter takes over.
+// takeOver moves the leadership to the local voter if lbd is not running on the leader's node. Only the lbd on that
+// node makes membership changes, so none would be made until the leadership moves. Only the first working voter takes
+// over.
 func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
 	orphan := slices.IndexFunc(seats, func(s seat) bool { return s.leader && s.down >= orphanAfter })
 	heir := slices.IndexFunc(seats, func(s seat) bool { return s.working && !s.Learner })
@@ -102,8 +103,8 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 	return nil
 }
 
-// confirm checks that a majority of the remaining voters would be responding after the step s. It asks them directly,
-// because gossip reports deaths late, and a store cannot undo a change that has cost it its quorum.
+// confirm checks that a majority of the remaining voters would be responding after the step s. It asks the voters
+// directly, because gossip reports deaths late, and a change that breaks the quorum cannot be undone.
 func (m *Manager) confirm(ctx context.Context, s step) error {
 	// A learner that receives a snapshot may need another 7 s before it serves clients.
 	if s.verb == promote && !m.responds(ctx, s.member) {
@@ -140,7 +141,7 @@ func (m *Manager) responds(ctx context.Context, b member) bool {
 	return err == nil && status.Header.MemberId == b.ID
 }
 
-// updateRoster brings the roster in line with etcd's member list, and publishes it.
+// updateRoster brings the roster in line with etcd's member list, and publishes the roster.
 func (m *Manager) updateRoster(ctx context.Context) error {
 	r, err := m.writeRoster(ctx, m.own, m.saved.Roster)
 	if err != nil {
@@ -154,8 +155,8 @@ func (m *Manager) updateRoster(ctx context.Context) error {
 	return nil
 }
 
-// writeRoster stores etcd's current members as the roster after old, and returns it. It fails if another node has
-// written a roster since old.
+// writeRoster stores etcd's current members as the roster that follows old, and returns the new roster. The write fails
+// if another node has written a roster since old.
 func (m *Manager) writeRoster(ctx context.Context, c *clientv3.Client, old roster) (roster, error) {
 	list, err := c.MemberList(ctx)
 	if err != nil {
@@ -188,7 +189,8 @@ func (m *Manager) writeRoster(ctx context.Context, c *clientv3.Client, old roste
 	return r, nil
 }
 
-// nodeAt returns the name of the live node that has this address. If there is none, it returns the address as text.
+// nodeAt returns the name of the live node that has this address. If there is no such node, the result is the address
+// as text.
 func (m *Manager) nodeAt(address netip.AddrPort) string {
 	for name, p := range m.peers {
 		if p.alive && p.Address == address {
@@ -213,8 +215,8 @@ func readRoster(ctx context.Context, c *clientv3.Client) (r roster, err error) {
 	return r, json.Unmarshal(got.Kvs[0].Value, &r)
 }
 
-// statusOf returns the status of a client's only endpoint. It reuses the client's connection, whereas Client.Status
-// would open a new one.
+// statusOf returns the status of a client's only endpoint. statusOf reuses the client's connection, whereas
+// Client.Status would open a new connection.
 func statusOf(ctx context.Context, c *clientv3.Client) (*clientv3.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

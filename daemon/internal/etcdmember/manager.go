@@ -1,10 +1,11 @@
 // Package etcdmember runs etcd, so that operators need not. Edits of the shared configuration need a store with a
-// quorum, whose members must be chosen, started, and replaced when hosts fail. Here they are lbd-store processes
-// on some of the nodes.
+// quorum. The store's members must be chosen, started, and replaced when hosts fail. Each member is an lbd-store
+// process on one of the nodes.
 //
-// Each node has a Manager. It learns by gossip which store exists (records.go), and runs the local member if the node
-// has one (member.go). The Manager on the leader's node makes membership changes (lead.go), which a pure function
-// chooses (voters.go). found.go creates a store, and upkeep.go compacts it and backs it up.
+// Each node has a Manager. The Manager learns by gossip which store exists (records.go), and runs the node's member of
+// that store, if any (member.go). The Manager on the leader's node makes membership changes (lead.go), and a pure
+// function decides which change comes next (voters.go). found.go creates a store, and upkeep.go handles compaction and
+// backups.
 //
 // All methods may be called concurrently, and only Create, Recover and Release wait for the store. Start at
 // Manager.round.
@@ -38,7 +39,7 @@ const (
 	restEvery    = time.Second            // pause between rounds
 	hurryEvery   = 100 * time.Millisecond // pause between rounds during a membership change
 	probeTimeout = 2 * time.Second
-	// A node without a member probes less often, because a site can have hundreds of them.
+	// A node without a member probes less often, because a site can have hundreds of such nodes.
 	clientProbeEvery = 5 * time.Second
 	releaseTimeout   = 20 * time.Second
 )
@@ -63,7 +64,7 @@ type Options struct {
 	Log               *slog.Logger
 }
 
-// Manager connects a node to the embedded store, and runs its member.
+// Manager connects a node to the embedded store, and runs the node's member.
 type Manager struct {
 	opts     Options
 	address  netip.AddrPort // this node's gossip address
@@ -90,7 +91,7 @@ type Manager struct {
 	started       time.Time // when runningVoters last rose, or the clients were created
 
 	lastWorked map[member]time.Time // when each member last worked as a voter, or got its current role
-	barred     map[string]time.Time // for each node name, until when it must not be added
+	barred     map[string]time.Time // for each node name, the time before which that node must not be added
 }
 
 // connection holds the etcd clients, and the result of the last probe.
@@ -136,9 +137,9 @@ func Open(o Options) *Manager {
 	return m
 }
 
-// Client returns a client of the store and the store's incarnation, without waiting for a quorum.
-// The caller does not close it, and calls again after Changed. The error is api.ErrNoStore if the
-// node knows of no store.
+// Client returns a client for the store, and the store's incarnation, without waiting for a quorum. The caller must not
+// close the client, and should call Client again when Changed signals. The error is api.ErrNoStore if the node knows of
+// no store.
 func (m *Manager) Client() (c *clientv3.Client, incarnation uint64, err error) {
 	v := m.view.Load()
 	return v.shared, v.status.Incarnation, v.err
@@ -147,7 +148,7 @@ func (m *Manager) Client() (c *clientv3.Client, incarnation uint64, err error) {
 // Changed signals that the result of Client, or the quorum, has changed.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
-// Status returns the result of the last round. Its incarnation is 0 if there is no store.
+// Status returns the result of the last round. The incarnation in the result is 0 if there is no store.
 func (m *Manager) Status() api.StoreStatus {
 	v := m.view.Load()
 	s := v.status
@@ -157,9 +158,9 @@ func (m *Manager) Status() api.StoreStatus {
 	return s
 }
 
-// lostQuorum reports whether the quorum is unlikely to return soon. That is so if gossip cannot reach most voters
-// either, or if no voter has started or returned within deferFor. The caller passes in fresh peers, because the view
-// may be out of date: a round without a quorum takes seconds.
+// lostQuorum reports whether the quorum is unlikely to return soon. That is the case if gossip cannot reach most voters
+// either, or if no voter has started or come back within deferFor. The caller passes in fresh peers, because a round
+// without a quorum takes seconds, and so the view may be out of date.
 func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
 	margin, started := 0, v.started
 	for _, b := range filter(v.status.Members, func(b api.StoreMember) bool { return !b.Learner }) {
@@ -287,8 +288,8 @@ func (m *Manager) connect() {
 	m.report("create a client of the store", err)
 }
 
-// endpoints returns the URLs for the shared client. It prefers the local voter if that is working, then the other
-// working voters, and otherwise returns all voters.
+// endpoints returns the URLs for the shared client. The first choice is the local voter, if that voter is working. The
+// second choice is the other working voters, and the last resort is all voters.
 func (m *Manager) endpoints() []string {
 	if m.serving {
 		return []string{clientURL(m.address)}
@@ -403,8 +404,8 @@ func (m *Manager) status() api.StoreStatus {
 	return s
 }
 
-// missingVoters returns how many more voters the store should have. It reports them only if the store has a quorum and
-// has been short for longer than a learner may need to catch up.
+// missingVoters returns how many more voters the store should have. The result is 0 unless the store has a quorum and
+// has lacked voters for longer than a learner may need to catch up.
 func (m *Manager) missingVoters() int {
 	nodes := 0
 	for _, p := range m.peers {
@@ -422,8 +423,8 @@ func (m *Manager) missingVoters() int {
 	return missing
 }
 
-// Release waits until the store can keep its quorum without this node, which is draining or stopping. It returns at
-// once if no membership change can achieve that.
+// Release waits until the store can keep its quorum without this node, which is draining or stopping. If no membership
+// change can achieve that, Release does not wait.
 func (m *Manager) Release(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
@@ -460,8 +461,8 @@ func (m *Manager) released() bool {
 	return next(m.seats(), m.spares()).verb == rest
 }
 
-// Stop calls Release and then stops the local member, before lbd exits. If ctx ends first, Run stops the member when it
-// returns.
+// Stop calls Release and then stops the local member, before lbd exits. If ctx ends first, the member is stopped when
+// Run returns.
 func (m *Manager) Stop(ctx context.Context) error {
 	m.stopping.Store(true)
 	return errors.Join(m.Release(ctx), m.do(ctx, func(context.Context) error {
@@ -485,7 +486,7 @@ func (m *Manager) close() {
 	}
 }
 
-// do executes f on Run's goroutine. f's context ends when ctx or Run's context does.
+// do executes f on Run's goroutine. The context passed to f ends when either ctx or Run's context ends.
 func (m *Manager) do(ctx context.Context, f func(context.Context) error) error {
 	done := make(chan error, 1)
 	request := func(running context.Context) {

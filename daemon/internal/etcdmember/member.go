@@ -39,8 +39,8 @@ type local struct {
 
 // accept adopts r if it is newer than the saved roster.
 //
-// Invariant: a node deletes the data of its member only if the store has committed the removal of
-// that member, or if the data is an old copy.
+// Invariant: a node deletes its member's data only if the store has committed the removal of that member, or if the
+// data is an old copy.
 func (m *Manager) accept(r roster) {
 	old := m.saved.Roster
 	if r.Version <= old.Version {
@@ -49,8 +49,8 @@ func (m *Manager) accept(r roster) {
 	m.saved.Roster = r
 	if id := m.saved.Member; id != 0 {
 		_, listed := r.find(id)
-		// A sole voter writes and saves every roster itself, so a gap in the versions means that its disk is an old
-		// image. If it ran, it would elect itself and fork the store.
+		// A sole voter writes and saves every roster itself, so a gap in the versions means that the voter's disk was
+		// restored from an old image. If that voter ran, it would elect itself and fork the store.
 		if restored := len(old.voters()) == 1 && old.votes(id) && r.Version > old.Version+1; restored {
 			m.discard("its data is older than the store, as after the restore of a disk image")
 		} else if !listed {
@@ -146,10 +146,10 @@ func (m *Manager) failed(err error, crashed bool) {
 	}
 }
 
-// mayResume reports whether the member may start for the first time in this process. The member's disk could be an old
-// image. The member would then have forgotten entries that it acknowledged, and its vote could elect a leader that
-// lacks those entries. So it waits for its peers' rosters, and lets the other voters elect a leader first if they form
-// a majority.
+// mayResume reports whether the member may start for the first time in this process. The member's disk could have been
+// restored from an old image. The member would then have forgotten entries that it acknowledged, and its vote could
+// elect a leader that lacks those entries. So the node waits for its peers' rosters, and lets the other voters elect a
+// leader first if they form a majority.
 func (m *Manager) mayResume() bool {
 	waited := time.Since(m.opened)
 	if m.noQuorum == nil || m.exits > 0 || waited > deferFor {
@@ -181,7 +181,8 @@ func (m *Manager) resume() {
 	}
 }
 
-// invitation returns the roster's member for this node, if the node does not hold that member's data.
+// invitation returns the member that the roster lists for this node, provided that the node does not hold that member's
+// data.
 func (m *Manager) invitation() (member, bool) {
 	for _, b := range m.saved.Roster.Members {
 		if b.ID != m.saved.Member && (b.Node == m.opts.Node || b.Address == m.address) {
@@ -191,8 +192,8 @@ func (m *Manager) invitation() (member, bool) {
 	return member{}, false
 }
 
-// join starts the learner that the store has added for this node. It must run after a probe has refreshed the roster,
-// because only a member that has never run may start without data.
+// join starts the learner that the store has added for this node. Call join only after a probe has refreshed the
+// roster, because only a member that has never run may start without data.
 func (m *Manager) join() {
 	b, invited := m.invitation()
 	if !invited || b.Started || !b.Learner || m.noQuorum != nil || m.saved.Member != 0 || m.leaving() || m.unfit() != nil {
@@ -274,8 +275,8 @@ func (m *Manager) stopProcess() {
 	m.process, m.own, m.serving, m.leader = nil, nil, false, false
 }
 
-// tag identifies the settings and the binary with which a process runs. A new binary on disk takes effect only when lbd
-// next starts, which is how the member is upgraded.
+// tag identifies the settings and the binary with which a process runs. A new binary on disk changes the tag only when
+// lbd next starts, so the member is upgraded at that time.
 func (m *Manager) tag(c credentials) string {
 	if m.digest == "" && m.process != nil {
 		_, m.digest, _ = strings.Cut(m.process.tag, " ") // keep the running binary's digest if none is found on disk

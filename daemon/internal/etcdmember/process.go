@@ -32,7 +32,7 @@ type process struct {
 	tag     string // see Manager.tag
 	since   time.Time
 	life    context.Context // cancelled when the process exits
-	crashed bool            // it exited by itself; valid once life has ended
+	crashed bool            // the process exited by itself; valid once the context life has ended
 }
 
 // A launch holds what is needed to start a process.
@@ -71,10 +71,10 @@ func digestOf(path string) string {
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// start starts lbd-store, without privileges if lbd can drop them. Like a worker, it runs in its own session and
-// outlives lbd. It receives descriptors instead of paths, because its user cannot enter data_dir.
+// start starts lbd-store, without privileges if lbd can drop them. Like a worker, the process runs in its own session
+// and outlives lbd. The process receives descriptors instead of paths, because its user cannot enter data_dir.
 func (l launch) start() (*process, error) {
-	// The binary may be anywhere in PATH, so it starts as root only if no other user can replace it.
+	// The binary may be anywhere in PATH, so lbd starts it as root only if no other user can replace the file.
 	trusted, _ := privilege.OpenBinary(l.program)
 	files, err := l.open(trusted)
 	defer func() {
@@ -98,12 +98,12 @@ func (l launch) start() (*process, error) {
 	if err := privilege.Start(cmd, trusted != nil, as, nil); err != nil {
 		return nil, fmt.Errorf("start %s: %w", l.program, err)
 	}
-	_ = cmd.Process.Release() // watch waits for it
+	_ = cmd.Process.Release() // watch waits for the process
 	return watch(pidfd, l.tag), nil
 }
 
-// assignData gives the data directory to the store's user, and returns that user. It returns nil if the process must
-// run as lbd's user. The result depends only on whether the directory itself can be chowned. The files inside are not
+// assignData gives the data directory to the store's user, and returns that user. The result is nil if the process must
+// run as lbd's user, and depends only on whether the directory itself can be chowned. The files inside are not
 // consulted, because an earlier store process controlled them.
 func (l launch) assignData() (*privilege.User, error) {
 	as := account()
@@ -116,8 +116,8 @@ func (l launch) assignData() (*privilege.User, error) {
 	return as, nil
 }
 
-// open returns the process's stderr, followed by its descriptors from 3 onwards. If program is nil, it opens the binary
-// itself.
+// open returns the files for the new process: first stderr, and then the descriptors from 3 onwards. If program is nil,
+// open also opens the binary.
 func (l launch) open(program *os.File) (files []*os.File, err error) {
 	keep := func(f *os.File, failed error) {
 		files, err = append(files, f), errors.Join(err, failed)
@@ -139,7 +139,7 @@ func (l launch) open(program *os.File) (files []*os.File, err error) {
 func logPath(runDir string) string  { return filepath.Join(runDir, "store.log") }
 func lockPath(runDir string) string { return filepath.Join(runDir, "store.lock") }
 
-// memoryFile returns an in-memory file with the given content, which keeps secrets off the disk.
+// memoryFile returns an in-memory file with the given content, so that secrets stay off the disk.
 func memoryFile(content []byte) (*os.File, error) {
 	fd, err := unix.MemfdCreate(binaryName, unix.MFD_CLOEXEC)
 	if err != nil {
@@ -187,16 +187,16 @@ func holder(f *os.File) int {
 	return int(lock.Pid)
 }
 
-// watch returns a process whose exit is awaited in the background. It also reaps it, since even an adopted process is
-// still a child after an lbd upgrade.
+// watch returns a process whose exit is awaited in the background. watch also reaps the process, because after an lbd
+// upgrade even an adopted process is still lbd's child.
 func watch(pidfd int, tag string) *process {
-	_ = unix.SetNonblock(pidfd, true) // so that the Go runtime's poller can wait on it
+	_ = unix.SetNonblock(pidfd, true) // so that the Go runtime's poller can wait on the pidfd
 	life, end := context.WithCancel(context.Background())
 	p := &process{pidfd: os.NewFile(uintptr(pidfd), binaryName), tag: tag, since: time.Now(), life: life}
-	raw, _ := p.pidfd.SyscallConn() // it fails only for a nil file
+	raw, _ := p.pidfd.SyscallConn() // SyscallConn fails only for a nil file
 	go func() {
 		defer end()
-		_ = raw.Read(func(fd uintptr) bool { // it fails after release
+		_ = raw.Read(func(fd uintptr) bool { // Read fails once release has been called
 			if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0); n <= 0 {
 				return false
 			}
@@ -216,7 +216,7 @@ func (p *process) stop() {
 	defer p.release()
 	raw, _ := p.pidfd.SyscallConn()
 	for _, s := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
-		_ = raw.Control(func(fd uintptr) { _ = unix.PidfdSendSignal(int(fd), s, nil, 0) }) // it may have ended
+		_ = raw.Control(func(fd uintptr) { _ = unix.PidfdSendSignal(int(fd), s, nil, 0) }) // the process may have ended already
 		select {
 		case <-p.life.Done():
 			return
@@ -250,7 +250,8 @@ func lastWords(runDir string) string {
 	return fmt.Sprintf("%.300s (see %s)", last, logPath(runDir))
 }
 
-// trimLog empties the log if it exceeds maxLog. The process opened it for appending, so it continues at the start.
+// trimLog empties the log if the log exceeds maxLog. The process writes in append mode, so its next line goes to the
+// start of the file.
 func trimLog(runDir string) {
 	if st, err := os.Stat(logPath(runDir)); err == nil && st.Size() > maxLog {
 		_ = os.Truncate(logPath(runDir), 0) // the next call tries again

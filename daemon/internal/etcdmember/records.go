@@ -21,9 +21,9 @@ type record struct {
 	Member   uint64         `json:"member,omitempty"` // ID of the member whose data the node holds
 	Lost     uint64         `json:"lost,omitempty"`   // ID of the member that the node should run, but cannot
 	Running  bool           `json:"running,omitempty"`
-	Serving  bool           `json:"serving,omitempty"` // its member is a voter and reaches a quorum
+	Serving  bool           `json:"serving,omitempty"` // the node's member is a voter and reaches a quorum
 	Leader   bool           `json:"leader,omitempty"`
-	Outdated bool           `json:"outdated,omitempty"` // its member waits for its turn to restart
+	Outdated bool           `json:"outdated,omitempty"` // the node's member is waiting for its turn to restart
 	Roster   roster         `json:"roster,omitzero"`
 }
 
@@ -32,15 +32,15 @@ type identity struct {
 	ID          int64  `json:"id"`                   // when the store was created, in Unix nanoseconds
 	Recoveries  uint64 `json:"recoveries,omitempty"` // the number of recoveries that led to this store
 	Incarnation uint64 `json:"incarnation"`
-	Origin      int64  `json:"origin,omitempty"` // the ID of the first store in its line of recoveries
-	Since       int64  `json:"since,omitempty"`  // when that line began, or a node brought it to this cluster
+	Origin      int64  `json:"origin,omitempty"` // the ID of the original store from which this store descends through recoveries
+	Since       int64  `json:"since,omitempty"`  // when the original store was created, or when a node brought the store to this cluster
 }
 
 func (i identity) exists() bool { return i.ID != 0 }
 func (i identity) name() string { return fmt.Sprintf("store-%x", i.ID) }
 
-// precedence is positive if a should replace b. A recovered store replaces its predecessors. Of two unrelated stores,
-// the one that has been in this cluster longer wins.
+// precedence is positive if store a should replace store b. A recovered store replaces its predecessors. If the stores
+// are unrelated, the store that has been in this cluster longer wins.
 func precedence(a, b identity) int {
 	if a.Origin != b.Origin {
 		return cmp.Or(cmp.Compare(b.Since, a.Since), cmp.Compare(b.Origin, a.Origin))
@@ -56,7 +56,8 @@ func merge(a, b identity) identity {
 	return supersede(a, b)
 }
 
-// supersede returns a with its incarnation raised above b's, so that no node sees two stores with the same number.
+// supersede returns store a with its incarnation raised above that of store b, so that no node sees two stores with the
+// same incarnation.
 func supersede(a, b identity) identity {
 	if b.exists() && a.ID != b.ID {
 		b.Incarnation++
@@ -68,9 +69,9 @@ func supersede(a, b identity) identity {
 	return a
 }
 
-// rivals reports whether the two stores were created independently, in that the one with lower precedence was created
-// in this cluster without knowledge of the other. Their ages then do not show which is the right one. For example, most
-// nodes may have been reinstalled while the last node of the older store was down.
+// rivals reports whether the two stores were created independently. That is the case if the store with lower precedence
+// was created in this cluster without knowledge of the other store. The ages of rivals do not show which store is the
+// right one. For example, most nodes may have been reinstalled while the last node of the older store was down.
 func rivals(a, b identity) bool {
 	if precedence(a, b) > 0 {
 		a, b = b, a
@@ -78,9 +79,9 @@ func rivals(a, b identity) bool {
 	return a.exists() && b.exists() && a.ID != b.ID && a.Origin != b.Origin && a.Since == a.Origin
 }
 
-// choose returns the store that this node should follow. Of two rival stores, the older one wins if it is in use. If it
-// is not, the node leaves its own store only if the other store still has most of its voters, and at least as many live
-// nodes as this node's store.
+// choose returns the store that this node should follow. If the two stores are rivals and the older store is in use,
+// the older store wins. For other rivals, the node leaves its own store only if the other store still has most of its
+// voters, and has at least as many live nodes as this node's store.
 func (m *Manager) choose(own, other identity) identity {
 	if !rivals(own, other) {
 		return merge(own, other)
@@ -98,16 +99,16 @@ func (m *Manager) choose(own, other identity) identity {
 
 // support describes the live nodes that follow a store.
 type support struct {
-	nodes  int  // includes nodes that follow one of its successors
-	viable bool // these nodes hold the data of most of its voters
+	nodes  int  // includes nodes that follow one of the store's successors
+	viable bool // these nodes hold the data of most of the store's voters
 	// inUse is set if several voters have formed a quorum. A sole voter does not count, because it forms a quorum at
 	// once, even after years offline.
 	inUse bool
 }
 
 func (m *Manager) support(store identity) support {
-	// Build this node's record here, since it may not be published yet. Use hadQuorum, so that an election does not
-	// change the choice.
+	// Build this node's record here, since the record may not be published yet. Use hadQuorum, so that an election does
+	// not change the choice.
 	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster, Serving: !m.hadQuorum.IsZero()}}
 	for name, p := range m.peers {
 		if p.alive && name != m.opts.Node {
@@ -129,8 +130,8 @@ func (m *Manager) support(store identity) support {
 	return support{nodes: len(all), viable: viable, inUse: viable && serving && present > 1}
 }
 
-// A roster lists the store's members. The leader's node writes it to the store after each change. Every roster has
-// therefore been committed, and its version orders it even on nodes that cannot reach a quorum.
+// A roster lists the store's members. The leader's node writes the roster to the store after each change. Every roster
+// has therefore been committed, and even nodes that cannot reach a quorum can order rosters by their versions.
 type roster struct {
 	Version int64    `json:"version"`
 	Members []member `json:"members"`
@@ -141,7 +142,7 @@ type member struct {
 	Node    string         `json:"node"`
 	Address netip.AddrPort `json:"address"` // the node's gossip address
 	Learner bool           `json:"learner,omitempty"`
-	Started bool           `json:"started,omitempty"` // it has joined, so from now on it cannot start without its data
+	Started bool           `json:"started,omitempty"` // the member has joined, and can no longer start without its data
 }
 
 func (r roster) find(id uint64) (member, bool) {
@@ -181,7 +182,7 @@ type peer struct {
 	alive bool
 }
 
-// receive reads the records of all nodes. It parses only those that have changed.
+// receive reads the records of all nodes, but parses only the records that have changed.
 func (m *Manager) receive() {
 	peers := make(map[string]peer, len(m.peers))
 	for _, r := range topic.ReadCached(m.opts.Cluster, &m.received) {
@@ -190,7 +191,7 @@ func (m *Manager) receive() {
 	m.peers = peers
 }
 
-// nodeOf returns the record of the node that runs a member, or a zero one if no live node does.
+// nodeOf returns the record of the live node that runs a member, or the zero record if there is no such node.
 func (m *Manager) nodeOf(b member) record {
 	if p := m.peers[b.Node]; p.alive && p.Store.ID == m.saved.Store.ID && p.Member == b.ID {
 		return p.record
@@ -198,7 +199,7 @@ func (m *Manager) nodeOf(b member) record {
 	return record{}
 }
 
-// publish gossips this node's record if it has changed. While there is no store, nodes publish no record.
+// publish gossips this node's record if the record has changed. While there is no store, nodes publish no record.
 func (m *Manager) publish() {
 	if !m.saved.Store.exists() && !m.claim.exists() {
 		_ = topic.Withdraw(m.opts.Cluster) // only a large record can fail

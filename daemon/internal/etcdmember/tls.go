@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-// credentials authenticate the members and clients of one store. All nodes derive the same
-// self-signed certificate from a cluster key and the name of the store. So a client or member of
-// one store cannot talk to its successor at the same address.
+// credentials authenticate the members and clients of one store. All nodes derive the same self-signed certificate from
+// a cluster key and the name of the store. So a store's clients and members cannot talk to a later store at the same
+// address.
 type credentials struct {
 	name    string
 	own     []byte // PEM certificate and private key, derived from the first cluster key
@@ -43,7 +43,7 @@ func newCredentials(store identity, secrets [][]byte) (credentials, error) {
 }
 
 // deriveCertificate returns the same certificate on every node, which is possible because Ed25519 signatures are
-// deterministic. The certificate never expires, and is valid for as long as its cluster key is.
+// deterministic. The certificate never expires, and is accepted for as long as its cluster key is in use.
 func deriveCertificate(name string, secret []byte) (certificate, key []byte, err error) {
 	seed, err := hkdf.Key(sha256.New, secret, nil, name, ed25519.SeedSize)
 	if err != nil {

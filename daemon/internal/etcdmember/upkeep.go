@@ -55,8 +55,9 @@ type upkeep struct {
 	backedUp int64 // revision of the last backup
 }
 
-// shrink keeps the database small. etcd compacts by itself, but it keeps 1000 revisions whatever their size, and never
-// returns space to the file system. Once it reaches its quota, it also rejects writes until the alarm is cleared.
+// shrink keeps the database small. etcd compacts by itself, but keeps 1000 revisions whatever their size, and never
+// returns space to the file system. Once the database reaches its quota, etcd also rejects writes until the alarm is
+// cleared.
 func (u *upkeep) shrink(ctx context.Context, c *clientv3.Client, small int64) error {
 	s, err := statusOf(ctx, c)
 	if err != nil {
@@ -80,7 +81,7 @@ func (u *upkeep) shrink(ctx context.Context, c *clientv3.Client, small int64) er
 	return err
 }
 
-// backUp writes a backup if the last one is old and the store has changed since.
+// backUp writes a backup if the last backup is old and the store has changed since.
 func (m *Manager) backUp(ctx context.Context, c *clientv3.Client, u *upkeep) error {
 	all := m.backups()
 	if len(all) > 0 {
@@ -104,7 +105,7 @@ func (m *Manager) backUp(ctx context.Context, c *clientv3.Client, u *upkeep) err
 
 // backups returns the paths of the backups, oldest first.
 func (m *Manager) backups() (all []string) {
-	files, _ := os.ReadDir(m.dir("backups")) // it may not exist yet
+	files, _ := os.ReadDir(m.dir("backups")) // the directory may not exist yet
 	for _, f := range files {
 		if filepath.Ext(f.Name()) == ".gz" {
 			all = append(all, filepath.Join(m.dir("backups"), f.Name()))
@@ -113,8 +114,8 @@ func (m *Manager) backups() (all []string) {
 	return all
 }
 
-// writeBackup writes all keys at one revision, except those with a lease. Unlike an etcd snapshot, the file needs no
-// special tool to restore, and contains no membership.
+// writeBackup writes all keys at one revision, except the keys that have a lease. Unlike an etcd snapshot, the file
+// needs no special tool to restore, and contains no member list.
 func writeBackup(ctx context.Context, c *clientv3.Client, path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err

@@ -19,14 +19,14 @@ const (
 type seat struct {
 	member
 	leader  bool
-	working bool           // for a voter, it reaches a quorum; for a learner, it is running
+	working bool           // a voter that reaches a quorum, or a learner that is running
 	leaving bool           // the node is draining or stopping, or its disk is almost full
-	lost    bool           // the node lacks the member's data, or cannot run it
+	lost    bool           // the node lacks the member's data, or cannot run the member
 	down    time.Duration  // time since a voter last worked, or since a learner was added
 	moved   netip.AddrPort // the node's new address; zero if it has not changed
 }
 
-// A spare is a live node that is not a member but could become one.
+// A spare is a live node that is not a member yet, but is eligible.
 type spare struct {
 	name    string
 	address netip.AddrPort
@@ -47,13 +47,13 @@ const (
 	promote verb = "promote"
 	remove  verb = "remove"
 	move    verb = "move" // to another address
-	lead    verb = "lead" // make the member the leader, so that it can remove the current one
+	lead    verb = "lead" // make the member the leader, so that it can remove the current leader
 )
 
-// next returns the next membership change. The leader's node executes it.
+// next returns the next membership change, which the leader's node executes.
 //
-// Invariant: if a majority of the voters is working before the step, it still is afterwards. The leader is never
-// removed, so two nodes that leave at the same time cannot remove each other.
+// Invariant: if a majority of the voters is working before the step, a majority is still working afterwards. The leader
+// is never removed, so two nodes that leave at the same time cannot remove each other.
 func next(seats []seat, spares []spare) step {
 	voters := filter(seats, func(s seat) bool { return !s.Learner })
 	slices.SortStableFunc(voters, byDispensability)
@@ -90,8 +90,8 @@ func next(seats []seat, spares []spare) step {
 	return step{}
 }
 
-// wanted returns how many voters the store should have, given the number of nodes. Once there are five, they stay until
-// fewer than five nodes remain.
+// wanted returns how many voters the store should have, given the number of nodes. A store that has five voters keeps
+// five until fewer than five nodes remain.
 func wanted(voters []seat, nodes int) int {
 	nodes -= len(filter(voters, seat.replaceable))
 	if nodes >= largeSite || nodes >= 5 && len(voters) >= 5 {
@@ -100,8 +100,8 @@ func wanted(voters []seat, nodes int) int {
 	return 3
 }
 
-// blocksMaintenance reports whether the store would lose its quorum when the leaving voters stop. If it would not, a
-// leaving voter keeps its vote, so that it counts again as soon as it returns.
+// blocksMaintenance reports whether the store would lose its quorum when the leaving voters stop. If the quorum would
+// survive, a leaving voter keeps its vote, so that the vote counts again as soon as the voter is back.
 func blocksMaintenance(voters []seat) bool {
 	staying := len(filter(voters, seat.stays))
 	return slices.ContainsFunc(voters, seat.leaves) && staying > 0 && staying <= len(voters)/2
@@ -125,7 +125,7 @@ func (s seat) leaves() bool      { return s.working && s.leaving }
 func (s seat) uncertain() bool   { return !s.working && !s.lost && !s.leaving && s.down < suspectAfter }
 func (s seat) replaceable() bool { return s.leaving || s.down >= replaceAfter }
 
-// byDispensability orders voters so that the one whose removal costs least comes first.
+// byDispensability sorts voters by the cost of removing them, cheapest first.
 func byDispensability(a, b seat) int {
 	rank := func(s seat) int {
 		return slices.Index([]bool{!s.working && s.replaceable(), !s.working, s.leaving && !s.leader, s.leaving, !s.leader, true}, true)

@@ -109,13 +109,15 @@ func backendState(h lb.Health, a state.Admin, l stats.BackendLoad) string {
 	return h.String()
 }
 
-// usable reports whether a backend may get new requests. A busy backend counts, because it gets them if no other is up.
+// usable reports whether a backend may get new requests. A busy backend counts as usable, because it gets requests if
+// no other backend is up.
 func usable(b admin.Backend) bool {
 	v := factsOf(b).Verdict()
 	return v == state.Usable || v == state.Busy || b.Ejected != nil && b.Ejected.Serves
 }
 
-// factsOf converts a backend to the input of state.Select. It counts as ejected only if all workers have ejected it.
+// factsOf converts a backend to the input of state.Select. The backend counts as ejected only if all workers have
+// ejected it.
 func factsOf(b admin.Backend) state.Backend {
 	facts := state.Backend{Weight: b.Weight, Backup: b.Backup, Primary: b.Primary, Admin: state.Admin{Drain: b.Drain, Disable: b.Disable},
 		Ejected: b.Ejected != nil && b.Ejected.Workers >= b.Ejected.Of}
@@ -185,8 +187,8 @@ func checkText(c *config.Check) string {
 	return fmt.Sprintf("%s every %s", what, c.Interval)
 }
 
-// backendProblems lists pools that cannot serve and backends that are down or busy. Drained and
-// disabled backends are no problems, nor are standbys.
+// backendProblems lists pools that cannot serve and backends that are down or busy. Drained, disabled and standby
+// backends are not reported.
 func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Backend) []api.Problem {
 	var all []api.Problem
 	byRole := map[string]bool{}
@@ -195,7 +197,7 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 			byRole[p.Name] = true
 		}
 	}
-	picking := sync.OnceValue(c.PickingPools) // it reads all routes, and only an empty pool needs it
+	picking := sync.OnceValue(c.PickingPools) // lazy, because PickingPools reads all routes and only an empty pool needs the result
 	for _, p := range pools {
 		switch {
 		case p.Backends == 0 && picking()[p.Name]:
@@ -239,8 +241,8 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 	return all
 }
 
-// relateProblems sets PartOf where one fault causes several problems. The problem of the first backend that is down
-// carries the cause and the fix. The problems of these objects point to it:
+// relateProblems sets PartOf where one fault causes several problems. The main problem, which carries the cause and the
+// fix, is the one for the first backend that is down. The problems of these objects point to the main problem:
 //   - backends that fail in the same way
 //   - the same server in other pools
 //   - the backend's pool, if no usable backend is left
@@ -274,15 +276,15 @@ func relateProblems(s *admin.Status) {
 	}
 }
 
-// kindUnusable is the kind of problem that a pool has if it cannot serve.
+// kindUnusable is the problem kind for a pool that cannot serve.
 const kindUnusable = "unusable"
 
-// returnTime is how long an undrained backend may stay down before that is a problem, on top of the time that its
-// checks need.
+// returnTime is how long an undrained backend may stay down before a problem is reported. The time that the backend's
+// checks need is added to returnTime.
 const returnTime = 10 * time.Second
 
-// awaitChecks turns the problems of freshly undrained backends into notes. A deploy restarts a drained server and
-// undrains it at once, when its health check still shows the failure from the restart.
+// awaitChecks turns the problems of freshly undrained backends into notes. The reason is that a deploy restarts a
+// drained server and undrains it at once, while the health check still shows the failure from the restart.
 func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.Time) {
 	undrained := map[string]time.Time{}
 	for _, e := range events {
@@ -305,7 +307,8 @@ func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.
 	})
 }
 
-// primaryProblems lists the pools in which several backends claim to be the primary, unless an operator has excluded all but one.
+// primaryProblems lists the pools in which several backends claim to be the primary, unless an operator has excluded
+// all but one of those backends.
 func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Problem) {
 	claims, primary := map[string][]string{}, map[string]string{}
 	for _, b := range backends {
@@ -333,7 +336,7 @@ func primaryProblems(c *config.Config, backends []admin.Backend) (all []api.Prob
 	return all
 }
 
-// probeProblems reports that this node cannot send probes, so that the health of backends may be outdated.
+// probeProblems reports that this node cannot send probes, which means that the health of backends may be outdated.
 func probeProblems(reports []api.HealthReport) []api.Problem {
 	for _, r := range reports {
 		if !r.ByPeers && len(r.Last) > 0 && r.Last[0].Refusal == api.NotProbed {
@@ -344,8 +347,7 @@ func probeProblems(reports []api.HealthReport) []api.Problem {
 	return nil
 }
 
-// withoutQuery removes the query of a path, because the path of a health check can have a
-// token there.
+// withoutQuery removes the query string from a path, because the query string of a health check may contain a token.
 func withoutQuery(path string) string {
 	if before, _, has := strings.Cut(path, "?"); has {
 		return before + "?..."

@@ -15,16 +15,16 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// backupPart is one kind of state in a backup. restore only checks the state if DryRun is set.
+// backupPart is one kind of state in a backup. If DryRun is set, the restore function only checks the state.
 type backupPart struct {
 	name    string
 	save    func() any
 	restore func(ctx context.Context, state json.RawMessage, a api.ChangeOptions) (api.ChangeResult, error)
 }
 
-// backupParts lists the parts in the order in which they are restored. The shared configuration needs the certificates
-// and files, and the overrides need its backends. objects supplies the shared configuration for a backup, and collects
-// it during a restore.
+// backupParts lists the parts in the order in which they are restored. The order matters, because the shared
+// configuration needs the certificates and files, and the overrides need the configured backends. The argument
+// `objects` supplies the shared configuration for a backup, and receives that configuration during a restore.
 func (c adminHandler) backupParts(objects api.Draft) []backupPart {
 	return []backupPart{
 		{"certificates", func() any { return c.parts.Certificates.Store().List() },

@@ -17,13 +17,13 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Keyring changes cluster.key_file at run time, and everything that depends on it: gossip,
-// the tags of tunnel packets and the keys of session tickets. It writes the file first, so
-// that a restart uses the same keys.
+// Keyring changes the cluster keys at run time. It updates cluster.key_file, and everything that depends on the keys:
+// gossip, the tags of tunnel packets and the keys of session tickets. The file is written first, so that a restart uses
+// the same keys.
 type Keyring struct {
 	File    string // cluster.key_file, or "" if there is none
 	Cluster *cluster.Cluster
-	Changed func([]cluster.Key) // receives the keys after the cluster uses them
+	Changed func([]cluster.Key) // receives the new keys once the cluster uses them
 	Note    func(lb.Event)
 
 	mu sync.Mutex // serializes changes
@@ -125,8 +125,8 @@ func (r *Keyring) next(had []cluster.Key, o admin.KeyChange) ([]cluster.Key, err
 
 func short(key string) string { return key[:min(len(key), 16)] }
 
-// nodesWhere lists the nodes for whose key names the function `so` returns true. Dead nodes are included, because they
-// could not rejoin without a common key. Nodes that have left are not included.
+// nodesWhere lists the nodes whose key names satisfy the predicate `so`. Dead nodes are included, because they could
+// not rejoin without a common key. Nodes that have left are not included.
 func (r *Keyring) nodesWhere(so func([]string) bool) (names []string) {
 	states := map[string]api.PeerState{}
 	for _, m := range r.Cluster.Peers() {

@@ -26,8 +26,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Explain describes how a flow or a request would be routed with the running configuration
-// and health. It sends no traffic.
+// Explain describes how a flow or a request would be routed with the running configuration and health. No traffic is
+// sent.
 func (c adminHandler) Explain(_ context.Context, q admin.ExplainRequest) (admin.Explanation, error) {
 	return explainQuestion(c.parts.Node.Snapshot(), c.parts.Node, q)
 }
@@ -40,7 +40,7 @@ func ExplainFile(c *config.Config, files map[string][]byte, q admin.ExplainReque
 	return e.out, err
 }
 
-// explainSource is the part of a node that explanations use besides the snapshot.
+// explainSource is what explanations need from a node, apart from the snapshot.
 type explainSource interface {
 	Stats() stats.Stats
 	Reports() []api.HealthReport
@@ -194,7 +194,7 @@ func (e *explanation) listener(l *config.Listener) {
 }
 
 // url explains a request: listener, route, filters, pool and backends. It returns the request, or nil if no listener
-// with routes accepts it. A URL of the form tls://NAME:PORT explains a connection without HTTP.
+// with routes accepts the request. A URL of the form tls://NAME:PORT explains a connection without HTTP.
 func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	u, err := url.Parse(q.URL)
 	if err != nil || u.Host == "" || !slices.Contains([]string{"http", "https", "tls"}, u.Scheme) {
@@ -204,7 +204,8 @@ func (e *explanation) url(q admin.ExplainRequest) (*l7.Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	if v := e.serviceAt(u.Hostname(), portOf(u)); v != nil && q.Listener == "" { // also if a listener has the port on all addresses
+	// The service wins even if a listener has the same port on all addresses.
+	if v := e.serviceAt(u.Hostname(), portOf(u)); v != nil && q.Listener == "" {
 		e.out.Verdict = fmt.Sprintf("service %s sends the connections of other hosts to pool %s; %s", v.Name, v.Pool, localClients)
 		return nil, e.from(q.From, u, netip.AddrPortFrom(netip.IPv6Unspecified(), portOf(u)))
 	}
@@ -318,8 +319,8 @@ func (e *explanation) from(client string, u *url.URL, dst netip.AddrPort) error 
 	return e.packet(steering.Tuple{Protocol: lb.TCP, Src: src, Dst: dst})
 }
 
-// request builds the request to explain. If it has X-Forwarded-Proto or trusted.header, and no client address,
-// it comes from a trusted proxy.
+// request builds the request to explain. If the request has X-Forwarded-Proto or trusted.header, and no client address
+// is given, the request is treated as coming from a trusted proxy.
 func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.Listener) *l7.Request {
 	r := &l7.Request{Method: q.Method, Scheme: u.Scheme, Host: u.Host, Target: u.RequestURI(), Listener: l.Name}
 	// Clients do not send an IP address as SNI (RFC 6066, section 3).
@@ -347,7 +348,7 @@ func (e *explanation) request(u *url.URL, q admin.ExplainRequest, l *config.List
 	return r
 }
 
-// routes reports for every route whether it matches, and the reason.
+// routes reports for every route whether the route matches, and why.
 func (e *explanation) routes(found *proxy.Explanation, r *l7.Request) {
 	for i, route := range e.s.Config.Routes {
 		v := admin.RouteVerdict{Index: i + 1, Line: route.Line, File: route.File, Match: config.MatchText(route.Match)}
@@ -413,8 +414,8 @@ func (e *explanation) target(r *config.Route) {
 	e.out.Verdict = at + ": " + e.backendVerdict()
 }
 
-// pool reports for each backend whether it may be selected, and why. It covers the named pool and any fallback pools
-// that are needed. It returns the balancer of the pool that serves the request.
+// pool reports for each backend whether the backend may be selected, and why. The report covers the named pool and any
+// fallback pools that are needed. The result is the balancer of the pool that serves the request.
 func (e *explanation) pool(name string) (balance string) {
 	if e.node == nil {
 		return ""
@@ -437,7 +438,7 @@ func (e *explanation) pool(name string) (balance string) {
 	return balance
 }
 
-// backendChoices puts the verdicts of state.Select about the backends of a pool into words.
+// backendChoices describes in words what state.Select decided about each backend in a pool.
 func backendChoices(
 	p *config.Pool, backends []admin.Backend, loads map[lb.BackendID]stats.BackendLoad,
 ) ([]admin.BackendChoice, state.Availability) {

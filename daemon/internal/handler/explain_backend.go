@@ -77,8 +77,8 @@ func reportOf(reports []api.HealthReport, id lb.BackendID) api.HealthReport {
 	return api.HealthReport{ID: id}
 }
 
-// concerns reports whether an event is about a backend: the backend is its subject, or the
-// discovery of the pool added or removed the backend.
+// concerns reports whether an event is about a backend. That is the case if the backend is the event's subject, or if
+// the event says that discovery added or removed the backend.
 func concerns(e lb.Event, id lb.BackendID, p *config.Pool) bool {
 	switch e.Subject {
 	case id.String():

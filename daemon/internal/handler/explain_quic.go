@@ -13,7 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// quicID explains a connection ID: its node, its socket, and the worker if the node is this one.
+// quicID explains which node and socket a connection ID names. If the ID names this node, the explanation includes the
+// worker.
 func (e *explanation) quicID(q admin.ExplainRequest) error {
 	id, err := hex.DecodeString(strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(q.QUICID, "0x")))
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 )
 
 // stream explains a connection to a listener without routes. serverName is the name that the client sends (SNI), or ""
-// if it is unknown.
+// if the name is unknown.
 func (e *explanation) stream(l *config.Listener, serverName string) {
 	pool, how := l.PoolFor(serverName), ""
 	if encrypted := l.PassthroughFor(serverName); l.Passthrough != nil && encrypted != "" {

@@ -1,8 +1,9 @@
 // Package handler implements the admin API. It answers operators' questions, such as why a request goes to a certain
-// backend, for which no single part of the daemon has all the facts. It combines data from the node, the workers and
-// the fast path into status, explanations, traffic, captures, backups and keys.
+// backend. No single part of the daemon has all the facts for such answers, so this package combines data from the
+// node, the workers and the fast path. It provides status, explanations, traffic, captures, backups and keys.
 //
-// It passes changes on to package node and converts the errors. Package admin implements the HTTP side. Start at New.
+// The package passes changes on to package node and converts the errors. Package admin implements the HTTP side. Start
+// at New.
 package handler
 
 import (
@@ -45,7 +46,7 @@ type Parts struct {
 	Now         func() time.Time                                                    // the displayed time
 }
 
-// Workers queries the worker processes, like supervisor.Supervisor.
+// Workers queries the worker processes. supervisor.Supervisor implements it.
 type Workers interface {
 	Workers() []api.Worker
 	Crashes() []stats.Crash
@@ -56,7 +57,7 @@ type Workers interface {
 	ExplainCache(context.Context, api.CacheQuery) (api.CacheExplanation, error)
 }
 
-// New returns the API. Its views contain no secrets, so all sockets share it.
+// New returns the API. Its responses contain no secrets, so all admin sockets share the same API.
 func New(p Parts) admin.Control { return adminHandler{p} }
 
 // adminHandler implements admin.Control.
@@ -71,8 +72,8 @@ func (c adminHandler) Status(ctx context.Context) (admin.Status, error) {
 	return out, nil
 }
 
-// statusOf builds the status without contacting the store, so that metrics scrapes do not depend on it. It omits the
-// routes, of which there may be 100 000.
+// statusOf builds the status without contacting the store, so that metrics scrapes do not depend on the store. The
+// status omits the routes, because there may be 100 000 of them.
 func (c adminHandler) statusOf(s node.Snapshot, counters stats.Stats, packets []stats.Sample) admin.Status {
 	if s.Serving {
 		s.Workers = c.parts.Workers.Workers()

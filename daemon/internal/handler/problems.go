@@ -14,7 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// RecentTraffic describes the traffic up to the last counters that were read. It wakes no worker.
+// RecentTraffic describes the traffic up to the last reading of the counters, without waking any worker.
 func (c adminHandler) RecentTraffic(context.Context) (*verdict.Report, error) {
 	return c.recentTraffic(c.parts.Node.Snapshot()), nil
 }
@@ -36,9 +36,9 @@ func (c adminHandler) recentTraffic(s *node.Snapshot) *verdict.Report {
 // traffic is judged less often.
 const peersPerStep = 16
 
-// RecordProblems emits an event when a problem starts and when it ends, until ctx is done. Every node judges its own
-// traffic. One node also judges the cluster's combined traffic, which can reveal a broken low-traffic site even though
-// no single node sees enough of its requests.
+// RecordProblems emits an event when a problem starts and when the problem ends, until ctx is done. Every node judges
+// its own traffic. One node also judges the cluster's combined traffic. That can reveal a broken low-traffic site, even
+// though no single node sees enough of the site's requests.
 func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 	c := adminHandler{p}
 	past, _ := p.Node.Events(0)
@@ -69,7 +69,8 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 	}
 }
 
-// watchedProblems returns the problems for which this node has events and metrics, before verdict.Fold.
+// watchedProblems returns the problems for which this node emits events and metrics. verdict.Fold has not been applied
+// to them.
 func (c adminHandler) watchedProblems(s admin.Status) []api.Problem {
 	own, _ := verdict.Judge(s.Recent)
 	if inSum := c.parts.Timeline.clusterProblems.Load(); inSum != nil {
@@ -78,7 +79,7 @@ func (c adminHandler) watchedProblems(s admin.Status) []api.Problem {
 	return append(s.Problems, own...)
 }
 
-// maxProblemSamples bounds the series of lbd_problem.
+// maxProblemSamples limits the number of series in the metric lbd_problem.
 const maxProblemSamples = 50
 
 // problemSamples lets an alert fire for each problem of the status.

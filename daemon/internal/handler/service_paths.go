@@ -16,8 +16,8 @@ import (
 	"github.com/cirque-lb/lb/l4"
 )
 
-// markPaths records, for each backend, the services that cannot reach it. If none of the pool's services can, and the
-// proxy does not use the pool, it marks the backend as down.
+// markPaths records, for each backend, the services that cannot reach the backend. If none of the pool's services can
+// reach it, and the proxy does not use the pool, the backend is marked as down.
 func markPaths(all []admin.Backend, s *node.Snapshot, probed map[lb.BackendID]api.HealthReport) {
 	if len(s.Config.Services) == 0 {
 		return
@@ -71,7 +71,7 @@ func pathProblem(b admin.Backend) api.Problem {
 }
 
 // addPaths subtracts unreachable backends from each service's usable count. It also reports services that ignore their
-// probes, or cannot send them.
+// probe results, or cannot send probes.
 func addPaths(out *admin.Status, backends []admin.Backend, reports []api.HealthReport) {
 	for i := range out.Services {
 		v := &out.Services[i]

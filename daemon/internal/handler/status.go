@@ -280,9 +280,8 @@ func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 	return all
 }
 
-// differs returns the part of a peer's state that differs from this node: the current epoch
-// or the objects. Different views alone do not count, because each node removes earlier
-// epochs when it no longer needs them.
+// differs returns the part of a peer's state that differs from this node: the current epoch or the objects. Different
+// views alone do not count, because each node decides for itself when to remove earlier epochs.
 func differs(theirs, own node.ConfigStatus, views bool) string {
 	epochs := views
 	if theirs.Epoch != 0 && own.Epoch != 0 { // a starting node has no epoch yet
@@ -293,7 +292,8 @@ func differs(theirs, own node.ConfigStatus, views bool) string {
 		return "epoch"
 	case theirs.DiffersFrom(own) != nil:
 		return "objects"
-	case theirs.Parts != nil && own.Parts != nil && own.Owner == datadir.OwnedFile: // their texts may differ in comments
+	// Equal parts suffice, because the two files may differ in comments.
+	case theirs.Parts != nil && own.Parts != nil && own.Owner == datadir.OwnedFile:
 	case theirs.Objects != own.Objects && !theirs.Witness && !own.Witness:
 		return "objects"
 	}
@@ -331,7 +331,7 @@ func peerState(p api.Peer, s *node.Snapshot) string {
 	return "serving"
 }
 
-// lookupProblems lists the VIPs that hosts of their own network cannot reach.
+// lookupProblems lists the VIPs that cannot be reached from hosts in the VIP's own network.
 func lookupProblems(all []l4.Unanswered) []api.Problem {
 	var out []api.Problem
 	for _, u := range all {

@@ -12,13 +12,13 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Voters manages the members of the embedded store, like etcdmember.Manager.
+// Voters manages the members of the embedded store. etcdmember.Manager implements it.
 type Voters interface {
 	Recover(context.Context) (source string, err error)
 	Release(context.Context) error
 }
 
-// RecoverStore replaces a store without a quorum.
+// RecoverStore replaces a store that has lost its quorum.
 func (c adminHandler) RecoverStore(ctx context.Context, _ api.ChangeOptions) (admin.Recovery, error) {
 	if c.parts.Voters == nil {
 		return admin.Recovery{}, &admin.Error{Status: http.StatusNotFound, Code: admin.CodeNotFound,
@@ -34,7 +34,7 @@ func (c adminHandler) RecoverStore(ctx context.Context, _ api.ChangeOptions) (ad
 	return admin.Recovery{Incarnation: c.parts.Store().Incarnation, Source: source}, nil
 }
 
-// releaseVote returns when the store no longer needs this node, so that the operator can switch it off.
+// releaseVote waits until the store no longer needs this node, so that the operator can switch the node off.
 func (c adminHandler) releaseVote(ctx context.Context) error {
 	if c.parts.Voters == nil {
 		return nil
@@ -58,8 +58,8 @@ func (c adminHandler) store() *api.StoreStatus {
 	return nil
 }
 
-// addStore adds the store to a status. A voter that is down is only a note while the quorum lasts,
-// because it may be down for maintenance.
+// addStore adds the store to a status. As long as the quorum lasts, a voter that is down causes only a note, because
+// the voter may be down for maintenance.
 func addStore(out *admin.Status, s *api.StoreStatus) {
 	out.Store = s
 	if s == nil {

@@ -27,25 +27,25 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// The timeline keeps the rates of the last hour, so that the dashboard can show graphs as soon as it opens. It also
-// keeps the history from which package verdict judges the traffic.
+// The timeline keeps the rates of the last hour, so that a newly opened dashboard can show graphs at once. The timeline
+// also keeps the history from which package verdict judges the traffic.
 //
-// The counters come from the supervisor, so the end of a worker loses no point. A file passes the points to the next
+// The counters come from the supervisor, so no point is lost when a worker exits. A file passes the points to the next
 // supervisor. All methods may be called concurrently. Start at Timeline.Run.
 
 const (
 	step      = admin.PointStep
 	span      = time.Hour
 	maxPoints = int(span / step)
-	saveEvery = 12              // points; a crash of the supervisor loses at most these
+	saveEvery = 12              // points between saves; a supervisor crash loses at most this many
 	minWindow = 2 * time.Second // shortest interval for a dashboard page's first rates
 )
 
-// TimelineOptions configures where a Timeline gets its data and saves it.
+// TimelineOptions configures where a Timeline reads its data and saves its points.
 type TimelineOptions struct {
 	Workers     TimelineWorkers
 	Packets     func() []stats.Sample // lbd_xdp_packets_total
-	File        string                // for the points
+	File        string                // the file in which the points are saved
 	HistoryFile string
 	Now         func() time.Time // the displayed time
 	Log         *slog.Logger
@@ -53,7 +53,7 @@ type TimelineOptions struct {
 
 // TimelineWorkers supplies the counters of all workers. supervisor.Supervisor implements it.
 type TimelineWorkers interface {
-	Stats() stats.Stats     // requests them from the workers
+	Stats() stats.Stats     // requests fresh counters from the workers
 	LastStats() stats.Stats // wakes no worker
 }
 
@@ -81,7 +81,7 @@ type Timeline struct {
 	change       string            // describes a change, for the next point
 }
 
-// NewTimeline returns a recorder with the points of the previous supervisor.
+// NewTimeline returns a Timeline that starts with the previous supervisor's points.
 func NewTimeline(o TimelineOptions) *Timeline {
 	r := &Timeline{options: o, stepped: make(chan stats.Stats, 1)}
 	var saved []admin.Point
@@ -131,7 +131,7 @@ func (r *Timeline) Run(ctx context.Context, generation string, edits map[string]
 			return
 		case <-pace.After(step):
 		}
-		// A busy worker's cached counters are up to 10 s old, which would distort the rates, so fetch fresh ones. An
+		// A busy worker's cached counters are up to 10 s old and would distort the rates, so fetch fresh counters. An
 		// idle worker's cached counters are exact.
 		reading := r.reading(r.options.Workers.LastStats())
 		now := totalsOf(reading)
@@ -161,8 +161,8 @@ func (r *Timeline) reading(s stats.Stats) Reading {
 	return Reading{time: r.options.Now(), stats: s, packets: r.options.Packets()}
 }
 
-// add appends a point. It removes the points that are too old, and any that lie in the future because the clock was set
-// back.
+// add appends a point. It removes the points that are too old, and any points that lie in the future because the clock
+// was set back.
 func (r *Timeline) add(p admin.Point) {
 	r.points = slices.DeleteFunc(r.points, func(o admin.Point) bool { return o.Time >= p.Time || o.Time <= p.Time-span.Milliseconds() })
 	r.points = append(slices.Delete(r.points, 0, max(0, len(r.points)+1-maxPoints)), p)
@@ -183,15 +183,16 @@ func (r *Timeline) save() {
 	}
 }
 
-// Points returns the points after a position, oldest first, and the position of the last one. Position 0 precedes all.
+// Points returns the points after a position, oldest first, and the position of the last point. Position 0 comes before
+// all points.
 func (r *Timeline) Points(after int) (points []admin.Point, last int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.points[max(0, len(r.points)-(r.added-after)):]), r.added
 }
 
-// Earlier returns the counters from a few seconds ago, from which current rates can be computed. It returns false until
-// Run has begun.
+// Earlier returns the counters from a few seconds ago, from which current rates can be computed. The second result is
+// false until Run has begun.
 func (r *Timeline) Earlier() (Reading, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -201,7 +202,7 @@ func (r *Timeline) Earlier() (Reading, bool) {
 	return r.last, !r.last.time.IsZero()
 }
 
-// count updates the history with s, unless Run has not begun.
+// count updates the history with s. It does nothing until Run has begun.
 func (r *Timeline) count(s stats.Stats) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -223,8 +224,8 @@ func (r *Timeline) changed(text string, edits map[string]verdict.Edit) {
 	}
 }
 
-// maxLabelledRoutes limits the work of setPools. If a route beyond this limit is slow, it is reported as a separate
-// problem instead of being merged with its pool's.
+// maxLabelledRoutes limits how many routes setPools maps to their pools. If a route beyond this limit is slow, the
+// route gets its own problem instead of being merged into its pool's problem.
 const maxLabelledRoutes = 10_000
 
 func (r *Timeline) setPools(c *config.Config) {
@@ -315,8 +316,8 @@ func (t totals) since(then totals) admin.Point {
 	return p
 }
 
-// rates returns the increase per second of the counters that have risen. If there are more than maxLines, the smallest
-// are combined into one sum.
+// rates returns the increase per second of the counters that have risen. If more than maxLines counters have risen, the
+// smallest rates are combined into one sum.
 func rates(now, then map[string]float64, seconds float64) (out map[string]float32) {
 	rise := func(name string) float64 { return now[name] - then[name] }
 	names := slices.SortedFunc(maps.Keys(now), func(a, b string) int { return cmp.Or(cmp.Compare(rise(b), rise(a)), cmp.Compare(a, b)) })
@@ -342,8 +343,9 @@ const (
 	maxName = 253
 )
 
-// percentile returns the latency in seconds within which the given share of requests completed. It covers the requests
-// between the earlier totals, `then`, and t. It interpolates inside a bucket, as Prometheus does.
+// percentile returns the latency in seconds within which the given share of requests completed. Only the requests
+// between the earlier totals `then` and the totals t are counted. Within a bucket, the result is interpolated as in
+// Prometheus.
 func (t totals) percentile(then totals, share float64) float32 {
 	rank := share * (t.responses() - then.responses())
 	var low, below float64

@@ -8,15 +8,15 @@ import (
 	"time"
 )
 
-// addressWatch tracks the host's own addresses. A listener on one of them is not a VIP.
+// addressWatch tracks the host's own addresses. A listener's address is not a VIP if it is one of these addresses.
 type addressWatch struct {
 	list   []netip.Addr // from the last successful read
 	readAt time.Time
 	err    error // nil if the last read succeeded
 }
 
-// refresh reads the addresses at most every addressesEvery, and reports whether they changed. With
-// Options.AddressesChanged, it reads them again only after a notification or an error.
+// refresh reads the addresses at most every addressesEvery, and reports whether they changed. If
+// Options.AddressesChanged is set, the addresses are read again only after a notification or an error.
 func (w *addressWatch) refresh(o Options) bool {
 	now := o.Now()
 	if now.Sub(w.readAt) < addressesEvery {

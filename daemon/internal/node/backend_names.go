@@ -11,17 +11,17 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// If a backend is configured by host name, its override is saved and shared under that name. Each node applies the
-// override to whatever addresses the name resolves to there. For example, a drain of app.example.com:80 stays in force
-// when the name moves to a new address.
+// If a backend is configured by host name, its override is saved and shared under that name. Each node resolves the
+// name itself, and applies the override to the resulting addresses. For example, a drain of app.example.com:80 stays in
+// force when the name moves to a new address.
 
 // overridesInForce returns the overrides of backends by address. Called by run.
 func (n *Node) overridesInForce() map[lb.BackendID]state.Admin {
 	return byAddress(n.backends.State().Backends, n.running.config, n.upcoming)
 }
 
-// byAddress returns the overrides in saved, keyed by address. An override of a host name is replaced by one override
-// for each address that the name has in configs. A name without addresses keeps its entry.
+// byAddress returns the overrides in saved, keyed by address. An override for a host name is replaced by one override
+// for each address to which the name resolves in configs. A name without addresses keeps its entry.
 func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) map[lb.BackendID]state.Admin {
 	if len(saved) == 0 {
 		return saved
@@ -45,7 +45,8 @@ func byAddress(saved map[lb.BackendID]state.Admin, configs ...*config.Config) ma
 	return all
 }
 
-// namedBackends maps the ID of each resolved backend to the ID under its host name. c may be nil.
+// namedBackends maps each resolved backend's ID to the ID that contains the host name instead of the address. c may be
+// nil.
 func namedBackends(c *config.Config) map[lb.BackendID]lb.BackendID {
 	if c == nil {
 		return nil
@@ -64,15 +65,15 @@ func namedBackends(c *config.Config) map[lb.BackendID]lb.BackendID {
 	return names
 }
 
-// listsName reports whether id.Address is one of the host names that its pool lists.
+// listsName reports whether id.Address is a host name that the backend's pool lists.
 func listsName(c *config.Config, id lb.BackendID) bool {
 	p := c.Pool(id.Pool)
 	return p != nil && slices.Contains(p.Names, id.Address)
 }
 
 // overrideUpcoming sends the workers the overrides for newly resolved addresses before the workers learn the addresses
-// themselves. Otherwise a drained name could briefly get traffic at its new address. Call done when the update has
-// succeeded or failed.
+// themselves. In the opposite order, a drained name could briefly get traffic at its new address. Call done when the
+// update has succeeded or failed.
 func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done func()) {
 	if len(n.backends.State().Backends) == 0 || len(namedBackends(c)) == 0 {
 		return func() {}

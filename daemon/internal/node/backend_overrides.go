@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// SetBackendOverride changes the operator override of a backend on all nodes, or on o.Node. It saves the
-// override before it applies it, and returns when every live node has applied it.
+// SetBackendOverride changes the operator override of a backend on all nodes, or on o.Node. The override is saved
+// before it is applied. The call returns when every live node has applied the override.
 func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {
 	if o.Weight != nil && (*o.Weight < 0 || *o.Weight > api.MaxWeight) {
 		return fail(Invalid, "", "the weight must be between 0 and %d, not %d", api.MaxWeight, *o.Weight)
@@ -45,8 +45,8 @@ func (n *Node) SetBackendOverride(ctx context.Context, o api.BackendOverride, a 
 	return n.awaitNodes(ctx, receipt, o.Node)
 }
 
-// saveBackendOverride checks and saves one command at a time. Otherwise two concurrent drains could empty a pool, each
-// assuming that the other's backend stays usable.
+// saveBackendOverride checks and saves one command at a time. If two drains were checked concurrently, they could empty
+// a pool, because each would assume that the other's backend stays usable.
 func (n *Node) saveBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) (none override.Receipt, _ error) {
 	if err := n.overrideChanges.acquire(ctx); err != nil {
 		return none, err
@@ -109,8 +109,8 @@ func overrideEvent(o api.BackendOverride, by string) lb.Event {
 	return e
 }
 
-// awaitNodes waits until a command is in force on this node and on all other live nodes. If only names a node, that
-// node must confirm the command even if it is unreachable.
+// awaitNodes waits until a command is in force on this node and on all other live nodes. If the argument `only` names a
+// node, that node's confirmation is required even if the node is unreachable.
 func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) error {
 	if err := n.Turn(); err != nil {
 		return errOverrideUnconfirmed
@@ -155,7 +155,7 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 // followBackendOverrides passes the running configuration to the override controller, and reads back the overrides in
 // force. Called by run.
 func (n *Node) followBackendOverrides() {
-	if n.running.trial == nil { // an unconfirmed removal may be reverted, so it must not end an override
+	if n.running.trial == nil { // an unconfirmed removal may be reverted, so the removal must not end an override
 		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedShared)
 	}
 	n.overrides.Backends = n.overridesInForce()

@@ -13,15 +13,16 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// BackupOverrides are the operator overrides that a backup includes. Node drains and backend overrides limited to one
-// node are left out, because a new host does not need them.
+// BackupOverrides are the operator overrides that a backup includes. A backup leaves out node drains, and backend
+// overrides that apply to only one node, because a new host does not need them.
 type BackupOverrides struct {
 	Backends  map[lb.BackendID]state.Admin `json:"backends,omitempty"`
 	Listeners map[string]time.Time         `json:"listeners,omitempty"` // when each listener's drain began
 	Canaries  map[string]canary.Decision   `json:"canaries,omitempty"`
 }
 
-// CheckBackup rejects a backup taken on a witness, because restoring it would close the listeners on all nodes.
+// CheckBackup rejects a backup taken on a witness, because restoring such a backup would close the listeners on all
+// nodes.
 func (lc *Lifecycle) CheckBackup() error {
 	if lc.replica != nil && lc.current().isWitness() {
 		return onWitness(Conflict)
@@ -29,8 +30,8 @@ func (lc *Lifecycle) CheckBackup() error {
 	return nil
 }
 
-// BackupObjects returns the text of the running objects and the files they refer to, whether they come from the
-// configuration file or from the shared configuration.
+// BackupObjects returns the text of the running objects, and the files that the objects refer to. The objects may come
+// from the configuration file or from the shared configuration.
 func (lc *Lifecycle) BackupObjects() api.Draft {
 	now := lc.current()
 	d := api.Draft{Text: now.objects, Files: now.shareable()}

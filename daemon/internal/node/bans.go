@@ -20,15 +20,15 @@ import (
 const (
 	banTopic       = "ban" // topic for calls between nodes
 	banCallsAtOnce = 32
-	banEventEvery  = time.Minute // limits events for automatic bans, which would crowd out all others
+	banEventEvery  = time.Minute // limits events for automatic bans, which would otherwise crowd out all other events
 
 	// These are the shortest prefixes that can be banned, in bits. No network operator owns a larger block, so a
 	// shorter prefix is a typing error.
 	widestBan4, widestBan6 = 8, 16
 )
 
-// Ban adds or removes a ban on all nodes. It returns when each live node enforces the change or has failed to, with
-// the result of every node.
+// Ban adds or removes a ban on all nodes. It waits until each live node has either enforced the change or failed, and
+// returns every node's result.
 func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (api.BanResult, error) {
 	network, lasts, err := c.Parse()
 	if err != nil {
@@ -61,7 +61,7 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 	return result, nil
 }
 
-// addBan checks and adds the ban that r describes. It sets r.Except to the allowed networks that overlap the ban.
+// addBan checks and adds the ban that r describes. It also sets r.Except to the allowed networks that overlap the ban.
 func (n *Node) addBan(r *api.BanResult, reason, by string) (ban.Change, error) {
 	s := n.Snapshot()
 	if why := s.banned.exemptions().conflict(r.Network); why != "" {
@@ -106,8 +106,8 @@ type banRequest struct {
 	Change  ban.Change   `json:"change"`
 }
 
-// confirmBan returns each node's result for a ban command, this node's first. It calls the nodes directly, because
-// gossip would send every confirmation to every node.
+// confirmBan returns each node's result for a ban command, starting with this node's result. The nodes are called
+// directly, because gossip would send every confirmation to every node.
 func (n *Node) confirmBan(ctx context.Context, r banRequest) []api.NodeResult {
 	peers := []api.Peer{{Self: true, State: api.PeerAlive}}
 	peers[0].Name = n.booted.Node.Name
@@ -153,7 +153,7 @@ func (n *Node) replyBan(request []byte) ([]byte, error) {
 	return nil, n.enforceBan(context.Background(), r)
 }
 
-// enforceBan accepts a ban change and waits until the workers and the fast path enforce it.
+// enforceBan accepts a ban change and waits until the workers and the fast path enforce the change.
 func (n *Node) enforceBan(ctx context.Context, r banRequest) error {
 	if err := n.bans.Accept(r.Change); err != nil {
 		return err

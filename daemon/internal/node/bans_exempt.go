@@ -61,8 +61,8 @@ func (e *exemptions) conflict(network netip.Prefix) string {
 	return ""
 }
 
-// banView caches which bans are active on this node, together with the inputs that determine this. Each node reapplies
-// its exemptions whenever they change, so even a backend that was added after a ban is not blocked.
+// banView caches which bans are active on this node, together with the inputs from which that result was computed. Each
+// node reapplies its exemptions whenever they change, so a ban does not block even a backend that was added later.
 type banView struct {
 	state  *ban.State
 	config *config.Config

@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// CommandCanary executes an operator's canary command for the whole cluster. It returns when the decision has reached
-// this node's workers and the supervisors of all reachable nodes.
+// CommandCanary executes an operator's canary command for the whole cluster. The call returns when the decision has
+// reached this node's workers and the supervisors of all reachable nodes.
 func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.ChangeOptions) (err error) {
 	if err := n.AwaitServing(ctx); err != nil {
 		return err
@@ -55,7 +55,7 @@ func (n *Node) CommandCanary(ctx context.Context, o api.CanaryCommand, a api.Cha
 	return nil
 }
 
-// Unreachable returns the cluster members that commands cannot reach at present, although they may still serve traffic.
+// Unreachable returns the cluster members that commands cannot reach at present. Those members may still serve traffic.
 func (n *Node) Unreachable() (names []string) {
 	if n.opts.Cluster == nil {
 		return nil

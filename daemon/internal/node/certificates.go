@@ -79,7 +79,7 @@ func leafOf(text []byte) *x509.Certificate {
 		if block.Type == "CERTIFICATE" {
 			leaf, err := x509.ParseCertificate(block.Bytes)
 			if err != nil {
-				return nil // ReadFiles reports it
+				return nil // ReadFiles reports the error
 			}
 			return leaf
 		}
@@ -119,7 +119,8 @@ const expiring = 7 * 24 * time.Hour
 // checkCertificatesEvery is the interval between checks of expiry dates.
 const checkCertificatesEvery = 10 * time.Minute
 
-// tickCertificates reports whether the next check of expiry dates is due, or a certificate has expired since the last one.
+// tickCertificates reports whether the next check of expiry dates is due, or a certificate has expired since the last
+// check.
 func (lc *Lifecycle) tickCertificates() bool {
 	now := lc.now()
 	hasExpired := func(c api.Certificate) bool {
@@ -133,7 +134,7 @@ func (lc *Lifecycle) tickCertificates() bool {
 	return true
 }
 
-// expiryWarnings returns problems for expired certificates, and notes for those that expire soon.
+// expiryWarnings returns problems for expired certificates, and notes for certificates that expire soon.
 func expiryWarnings(r running, now time.Time) (problems []api.Problem, notes []string) {
 	const most = 5
 	line := func(c api.Certificate, how string) string {
@@ -176,7 +177,7 @@ func (r running) howToReplace(cert string) string {
 }
 
 // fileSamples returns metrics for the number of file reloads and for each listener's earliest certificate expiry. The
-// expiry leaves out ACME certificates, which may last only days and have their own metrics.
+// expiry metric leaves out ACME certificates, because they may last only days and have their own metrics.
 func (lc *Lifecycle) fileSamples(s *Snapshot) []stats.Sample {
 	all := []stats.Sample{
 		{Name: "lbd_file_renewals_total", Labels: []string{"result", "applied"}, Value: float64(lc.fileReloads.applied.Load())},

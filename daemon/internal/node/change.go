@@ -21,7 +21,7 @@ import (
 // applyTime bounds how long the workers may take to build a configuration.
 const applyTime = time.Minute
 
-// edit is a requested configuration change, with the flags that control how it is checked and applied.
+// edit is a requested configuration change, with the flags that control how the change is checked and applied.
 type edit struct {
 	api.ChangeOptions
 	action       string // shown in the history, such as "reload" or "apply"
@@ -38,15 +38,16 @@ type edit struct {
 	command      string // identifies the edit when a request is retried; defaults to action
 	// commit, if set, is called after the workers have built the change. An error cancels the change.
 	commit func() error
-	// rehearsed, if set, is called after a dry run that changes the shared configuration. It receives the resulting
-	// configuration and its Revision.Adoption.
+	// rehearsed, if set, is called after a dry run that changes the shared configuration. The arguments are the
+	// resulting configuration and that configuration's Revision.Adoption.
 	rehearsed func(then running, adoption uint64)
 	// next returns the new text, given the running configuration.
 	next func(running) (source, error)
 }
 
 // boot applies the first configuration. If the text is unchanged, the generation stays the same, because adopted
-// workers already serve it. boot never rejects a configuration as harmful, because failing to start would be worse.
+// workers already serve that generation. boot never rejects a configuration as harmful, because failing to start would
+// be worse.
 func (lc *Lifecycle) boot(ctx context.Context) error {
 	first := lc.current()
 	lastGood := first.withContents(running{}, lc.lastGoodFiles())
@@ -128,7 +129,8 @@ func (lc *Lifecycle) record(r running, e edit) datadir.Record {
 	}
 }
 
-// apply sends a configuration to the workers. If persist is nil, they build it but do not switch to it.
+// apply sends a configuration to the workers. If persist is nil, the workers only build the configuration, and do not
+// switch.
 func (lc *Lifecycle) apply(ctx context.Context, r running, persist func() error) ([]api.BuildResult, error) {
 	// A change is completed or undone even if the client disconnects.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTime+2*config.BuildTime(r.workerText, r.contents))
@@ -181,8 +183,9 @@ func (lc *Lifecycle) change(ctx context.Context, e edit) (api.ChangeResult, erro
 // isAlone reports whether the node applies edits by itself, without a store.
 func (lc *Lifecycle) isAlone() bool { return lc.replica == nil || lc.replica.Alone() }
 
-// changeHere applies an edit on this node. It reads and validates the text, reads the files, has the workers build the
-// configuration, saves it and switches to it. An error before the switch leaves the running generation unchanged.
+// changeHere applies an edit on this node. It reads and validates the text, and reads the files. Then the workers build
+// the configuration, the node saves it, and the workers switch. An error before the switch leaves the running
+// generation unchanged.
 func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, error) {
 	if err := lc.origin.checkEditable(); err != nil && e.action != reloadAction {
 		return api.ChangeResult{}, err
@@ -237,11 +240,11 @@ func (lc *Lifecycle) changeHere(ctx context.Context, e edit) (api.ChangeResult, 
 	return done, err
 }
 
-// followRunning limits discovery to the running configuration's sources. This stops any sources that a rejected edit
+// followRunning limits discovery to the running configuration's sources, and so stops any sources that a rejected edit
 // had added.
 func (lc *Lifecycle) followRunning() { lc.follow(lc.current().listed) }
 
-// preview returns the configuration that an edit would produce, and how it differs from now.
+// preview returns the configuration that an edit would produce, and the differences from the configuration `now`.
 func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running, api.ChangeResult, error) {
 	then, err := lc.build(ctx, now, e)
 	if err != nil {
@@ -295,9 +298,9 @@ func differs(now running, changes []api.Difference) error {
 	return err
 }
 
-// build parses and validates the configuration that an edit produces, and reads its files.
+// build parses and validates the configuration that an edit produces, and reads the files that the configuration names.
 func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then running, err error) {
-	inUse := lc.host.Snapshot().Generation // older than now if this node lags behind the cluster
+	inUse := lc.host.Snapshot().Generation // older than the configuration `now` if this node lags behind the cluster
 	then = running{since: lc.now()}
 	then.source, err = e.next(now)
 	if err != nil {
@@ -353,8 +356,8 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	return then, nil
 }
 
-// switchTo has the workers build a configuration, saves it, and makes it the running one. It skips the save if the
-// generation is unchanged.
+// switchTo has the workers build a configuration, then saves the configuration and switches to it. The save is skipped
+// if the generation is unchanged.
 func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.BuildResult, error) {
 	now := lc.current()
 	var unsaved error
@@ -374,8 +377,8 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 			return unsaved
 		}
 		// Take the steering lock as late as possible, so that a failover never waits for a build, the store or the
-		// disk. This is early enough, because the supervisor changes its sockets only after this point. The lock is
-		// held until run uses the new configuration, because the new sockets must not be steered with the old
+		// disk. This point is still early enough, because the supervisor changes its sockets only afterwards. The lock
+		// is held until run uses the new configuration, because the new sockets must not be steered with the old
 		// configuration's VIPs.
 		release = lc.host.holdSteering()
 		return nil
@@ -438,7 +441,7 @@ func (e edit) event(then running) lb.Event {
 // received the error.
 func (lc *Lifecycle) rejected(e edit, err error) {
 	if e.follows {
-		return // the status shows it as drift
+		return // the status shows the failure as drift
 	}
 	lc.host.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
 	if e.action != reloadAction || e.DryRun {

@@ -12,7 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A trial is the period in which a change made with --confirm must be confirmed, or else lbd reverts it.
+// A trial is the period in which a change made with --confirm must be confirmed. If no confirmation arrives, lbd
+// reverts the change.
 const (
 	minTrial   = time.Second
 	maxTrial   = 24 * time.Hour
@@ -22,8 +23,8 @@ const (
 // trialOver reports whether the time to confirm a change has passed.
 func trialOver(t *api.Trial, now time.Time) bool { return t != nil && !now.Before(t.Until) }
 
-// newTrial returns the trial that applies after an edit, or nil if there is none. It returns an error if another trial
-// blocks the edit or --confirm is invalid.
+// newTrial returns the trial that applies after an edit, or nil if there is none. It fails if another trial blocks the
+// edit, or if --confirm is invalid.
 func (e edit) newTrial(now running, at time.Time) (*api.Trial, error) {
 	switch {
 	case now.trial == nil && e.Confirm == 0, e.endsTrial:
@@ -82,8 +83,8 @@ func checkConfirmation(a api.ChangeOptions, now running) error {
 	return fail(NotFound, "", "no change is waiting for confirmation; generation %s stays in use", now.name())
 }
 
-// confirmShared commits to the store the change that so far runs only on this node. The node then applies the new
-// revision like every other node, which ends the trial.
+// confirmShared takes the change that so far runs only on this node, and commits it to the store. This node then
+// applies the new revision like every other node, and the trial ends.
 func (lc *Lifecycle) confirmShared(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	now := lc.current()
 	q := sharedconfig.Request{ID: a.Request, By: a.By, Action: "confirm", Command: "confirm", DryRun: a.DryRun}
@@ -128,7 +129,7 @@ func (r *reversion) end(now time.Time, err error) {
 	*r = reversion{next: now.Add(revertTime), err: err}
 }
 
-// tickTrial reverts an unconfirmed change once its deadline has passed. The revert runs in its own goroutine.
+// tickTrial reverts an unconfirmed change once the deadline has passed. The revert runs in a separate goroutine.
 func (lc *Lifecycle) tickTrial() {
 	now := lc.now()
 	if !trialOver(lc.current().trial, now) || !lc.reversion.begin(now) {
@@ -160,7 +161,8 @@ func revertAction(back Generation) string {
 	return fmt.Sprintf("revert to %s: not confirmed", back)
 }
 
-// before returns the running source with the objects, the files and the revision of an earlier generation.
+// before returns a copy of the running source in which the objects, the files and the revision are replaced by those
+// saved for the earlier generation g.
 func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 	r, err := lc.dataDir.Read(g)
 	if err != nil {
@@ -175,7 +177,7 @@ func (lc *Lifecycle) before(now running, g Generation) (source, error) {
 	return s, nil
 }
 
-// with returns s with its objects replaced by those saved in r.
+// with returns a copy of s in which the objects are replaced by the objects saved in r.
 func (s source) with(r datadir.Record) source {
 	s.owner, s.objects = datadir.OwnedShared, []byte(r.Objects)
 	if r.Owner == datadir.OwnedFile {

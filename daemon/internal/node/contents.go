@@ -16,7 +16,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// knownFile caches what was derived from a file, so that later configurations can reuse it while the file is unchanged.
+// knownFile caches the data derived from a file, so that later configurations can reuse the data while the file is
+// unchanged.
 type knownFile struct {
 	content     []byte
 	digest      [sha256.Size]byte // covers the name and the content
@@ -24,13 +25,13 @@ type knownFile struct {
 	serverNames []string          // the names for which workers select leaf
 }
 
-// stableAfter is how old a file must be before its stamp is trusted to identify the content. A newer file could be
-// written again with the same timestamp.
+// stableAfter is how old a file must be before its stamp is trusted to identify the content. The delay is needed
+// because a newer file could be written again and keep the same timestamp.
 const stableAfter = 2 * time.Second
 
-// withFiles returns r with the contents of its files. A file that is unreadable, invalid or harmful keeps its content
-// from last, and badFiles says why. refused is true if a file was rejected as harmful, a verdict that can change as
-// time passes.
+// withFiles returns a copy of r with the file contents filled in. A file that is unreadable, invalid or harmful keeps
+// the content that it has in last, and badFiles says why. refused is true if a file was rejected as harmful. Such a
+// verdict can change as time passes.
 func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 	then := lc.readFiles(r, last, nil)
 	if then.filesDigest == last.filesDigest {
@@ -45,8 +46,8 @@ func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 	return then, false
 }
 
-// readFiles does the work of withFiles, given the files to reject and the reason for each. It reads only files that
-// have changed since last.
+// readFiles does the work of withFiles. refused maps each file that must be rejected to the reason. Only files that
+// have changed since the configuration `last` are read.
 func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) running {
 	read, stable := Reader(r.file), time.Now().Add(-stableAfter).Unix()
 	fresh := map[string][]byte{}
@@ -71,8 +72,8 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 				return nil, errNotSent
 			}
 			s := stampOf(PathOf(r.file, name))
-			// Stamps cannot be trusted for files in /proc, which report size 0, or for directory listings, which also
-			// depend on subdirectories.
+			// Stamps cannot be trusted in two cases. Files in /proc report size 0, and directory listings also depend
+			// on subdirectories.
 			if s.size > 0 && s.changed.Sec < stable && !certfile.IsName(name) {
 				r.stamps[name] = s
 				if s == last.stamps[name] {
@@ -92,9 +93,9 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 	return lc.withContents(r, last, contents)
 }
 
-// canDoWithout reports whether an edit may proceed although r has bad files. It may if the bad files are on this node's
-// disk and their previous content is available, because a failed download must not block unrelated edits. A file that a
-// client sent with the edit must always take effect.
+// canDoWithout reports whether an edit may proceed although r has bad files. The edit may proceed if the bad files are
+// on this node's disk and their previous content is available, because a failed download must not block unrelated
+// edits. A file that a client sent with the edit must always take effect.
 func (r running) canDoWithout(last running) bool {
 	if !r.listed.HasFiles(r.contents) {
 		return false
@@ -120,8 +121,8 @@ func listingOf(name string, f api.File) []byte {
 	return nil
 }
 
-// withFilesOf is used instead of withFiles when r names the same files as last. It reuses the contents in last, and
-// relies on runFiles to notice changed files.
+// withFilesOf replaces withFiles when r names the same files as last. It reuses the contents in last, and relies on
+// runFiles to notice changed files.
 func (lc *Lifecycle) withFilesOf(r, last running) running {
 	contents := maps.Clone(last.contents)
 	maps.DeleteFunc(contents, func(name string, _ []byte) bool { return config.IsObtained(name) })
@@ -129,7 +130,8 @@ func (lc *Lifecycle) withFilesOf(r, last running) running {
 	return lc.withContents(r, last, contents)
 }
 
-// withContents returns r with the contents of files, and with the certificates from a CA.
+// withContents returns a copy of r whose file contents are set to the given contents, plus the certificates obtained
+// from a CA.
 func (lc *Lifecycle) withContents(r, last running, contents map[string][]byte) running {
 	if lc.issuer != nil {
 		maps.Copy(contents, lc.issuer.Files(r.listed))
@@ -137,11 +139,11 @@ func (lc *Lifecycle) withContents(r, last running, contents map[string][]byte) r
 	return r.withContents(last, contents)
 }
 
-// withContents sets the file contents and recomputes everything derived from them, reusing results from last for
-// unchanged files.
+// withContents sets the file contents and recomputes everything derived from them. For unchanged files, it reuses the
+// results in last.
 func (r running) withContents(last running, contents map[string][]byte) running {
 	r.contents, r.known = contents, make(map[string]*knownFile, len(contents))
-	var sum [sha256.Size]byte // XOR makes it independent of map order
+	var sum [sha256.Size]byte // XOR makes the sum independent of map order
 	for name, content := range contents {
 		f := last.known[name]
 		if f == nil || !bytes.Equal(f.content, content) {

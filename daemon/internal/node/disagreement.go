@@ -16,17 +16,17 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// Each node publishes, in its ConfigStatus, digests of the configuration that it read from its own disk. A difference
-// between nodes appears in the status at once, as a note. It becomes a problem only when no digest has changed for
-// deployTime, so a rolling deploy raises no problem.
+// Each node's ConfigStatus includes digests of the configuration that the node read from its own disk. A difference
+// between nodes appears in the status at once, as a note. The note becomes a problem only when no digest has changed
+// for deployTime, so a rolling deploy raises no problem.
 const (
 	deployTime    = 2 * time.Minute
-	maxNamedParts = 16 // per kind, such as pools; above this they share one digest
+	maxNamedParts = 16 // most objects of one kind, such as pools, with separate digests; more objects share one digest
 )
 
 // These are special keys of ConfigStatus.Parts. An object's key is its configuration path.
 const (
-	sourcePart = "source" // its value is a datadir.Owner
+	sourcePart = "source" // the value for this key is a datadir.Owner
 	filePart   = "files"  // files.NAME
 )
 
@@ -70,7 +70,7 @@ func (r *running) ownParts(last running) map[string]string {
 	return parts
 }
 
-// abridged shortens the digests and limits their number, so that they fit into gossip.
+// abridged shortens the digests and limits their number, so that they fit into a gossip record.
 func abridged(all map[string][sha256.Size]byte) map[string]string {
 	counts, sums := map[string]int{}, map[string][sha256.Size]byte{}
 	for path := range all {
@@ -104,7 +104,8 @@ func (s ConfigStatus) DiffersFrom(o ConfigStatus) (paths []string) {
 	case s.Owner != o.Owner:
 		return []string{sourcePart}
 	}
-	sameText := s.Owner == datadir.OwnedFile && s.Objects == o.Objects // two versions of lbd may apply different defaults to the same text
+	// Equal texts count as equal, although two versions of lbd may apply different defaults.
+	sameText := s.Owner == datadir.OwnedFile && s.Objects == o.Objects
 	for _, parts := range []map[string]string{s.Parts, o.Parts} {
 		for path := range parts {
 			if s.Parts[path] != o.Parts[path] && (!sameText || kindOf(path) == filePart) {

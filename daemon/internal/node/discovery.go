@@ -52,9 +52,8 @@ func (lc *Lifecycle) follow(c *config.Config) {
 	}
 }
 
-// find adds the discovered backends to a configuration. A new source gets a moment to
-// respond, because its pool would otherwise reject the first requests. Without a response,
-// the pool has only the listed backends.
+// find adds the discovered backends to a configuration. find briefly waits for a new source to respond, because the
+// source's pool would otherwise reject the first requests. Without a response, the pool has only the listed backends.
 func (lc *Lifecycle) find(ctx context.Context, r *running) {
 	r.config, r.found = r.listed, nil
 	if lc.finder == nil {
@@ -92,7 +91,8 @@ func (lc *Lifecycle) merge(r *running) {
 	}
 }
 
-// RefreshNames looks up the names of a pool again, because one of its backends has failed. It does not wait.
+// RefreshNames looks up a pool's host names again, after one of the pool's backends has failed. The call does not wait
+// for the lookups.
 func (n *Node) RefreshNames(pool string) {
 	if c := n.Snapshot().Config; c != nil && c.Pool(pool) != nil && n.opts.Discovery != nil {
 		n.opts.Discovery.Refresh(c.Pool(pool).Sources())
@@ -100,8 +100,8 @@ func (n *Node) RefreshNames(pool string) {
 }
 
 // withoutGoneNames removes the addresses of host names that no longer exist, because those addresses may be reassigned
-// to another application. There are two exceptions, in case DNS itself is at fault: it never empties a pool, and it
-// leaves pools with balance: first alone, so that writes do not move to another backend.
+// to another application. There are two exceptions, in case DNS itself is at fault. A pool is never emptied. And pools
+// with "balance: first" are left alone, so that writes do not move to another backend.
 func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.SourceStatus) []config.Backend {
 	if p.Names == nil || p.OneAtATime() {
 		return found
@@ -126,7 +126,7 @@ func statusOfName(name string, sources []api.SourceStatus) api.SourceStatus {
 }
 
 // unansweredNames returns the host names whose lookups have never been answered, neither with an address nor with "no
-// such name". It considers only pools with balance: first. sources must be sorted by name.
+// such name". Only pools with "balance: first" are considered. sources must be sorted by name.
 func unansweredNames(p *config.Pool, sources []api.SourceStatus) (names []string) {
 	if !p.OneAtATime() {
 		return nil
@@ -207,8 +207,8 @@ func (lc *Lifecycle) applyDiscovered() error {
 	return nil
 }
 
-// saveDiscovered saves the results for the next start. It only logs an error, because this
-// process has the results in memory.
+// saveDiscovered saves the discovery results for the next start. An error is only logged, because this process has the
+// results in memory.
 func (lc *Lifecycle) saveDiscovered(c *config.Config) {
 	all := map[string][]config.Backend{}
 	for _, d := range sources(c) {
@@ -229,7 +229,8 @@ func (lc *Lifecycle) saveDiscovered(c *config.Config) {
 // maxFoundEvents limits how many events one discovery update records.
 const maxFoundEvents = 20
 
-// foundEvents returns one event for each pool whose discovered backends changed, naming those added and removed.
+// foundEvents returns one event for each pool whose discovered backends changed. The event names the added and removed
+// backends.
 func foundEvents(old, then *config.Config) []lb.Event {
 	var all []lb.Event
 	for _, p := range then.Pools {
@@ -256,7 +257,7 @@ func foundEvents(old, then *config.Config) []lb.Event {
 	return all
 }
 
-// missingFrom returns the backends of b that a lacks.
+// missingFrom returns the backends that are in pool b but not in pool a.
 func missingFrom(a, b *config.Pool) []string {
 	has := map[string]bool{}
 	for _, x := range a.Backends {
@@ -275,7 +276,8 @@ func missingFrom(a, b *config.Pool) []string {
 	return all
 }
 
-// sourceProblems reports failing discovery sources, what lbd uses in their place, and unusable records that it skipped.
+// sourceProblems reports failing discovery sources, what lbd uses in their place, and the unusable records that lbd
+// skipped.
 func sourceProblems(all []api.SourceStatus, f discoveryState) []api.Problem {
 	var out []api.Problem
 	for _, s := range all {

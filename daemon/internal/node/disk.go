@@ -37,7 +37,8 @@ func (n *Node) FullDisk() []api.Problem {
 	}}
 }
 
-// unwritten records a failed write to data_dir. The status reports it until a later write or test write succeeds.
+// unwritten records a failed write to data_dir. The status reports the failure until a later write or test write
+// succeeds.
 func (n *Node) unwritten(err error) {
 	n.doUnlessStopped(func() { n.disk.err, n.disk.after = err, n.opts.Now().Add(diskRetryEvery) })
 }
@@ -61,7 +62,8 @@ func (n *Node) tickDisk() {
 	})
 }
 
-// writable tests whether data_dir accepts writes. It also takes the lock on data_dir if that failed at startup.
+// writable tests whether data_dir accepts writes. If data_dir could not be locked at startup, writable also takes the
+// lock.
 func (s *State) writable() error {
 	if s.lock == nil {
 		if err := s.lockDir(); err != nil {
@@ -77,9 +79,9 @@ func (s *State) writable() error {
 // diskHangTimeout is how long a test write may take before the disk counts as hanging.
 const diskHangTimeout = 10 * time.Second
 
-// CheckDisk returns an error if writes to data_dir hang. The supervisor must not be replaced in that state. An outgoing
-// supervisor stops steering packets and then waits for its last writes, so a hanging write would stall the replacement.
-// A write that fails promptly is harmless here, because it delays nothing.
+// CheckDisk returns an error if writes to data_dir hang. The supervisor must not be replaced in that state, because an
+// outgoing supervisor stops steering packets and then waits for its last writes. A hanging write would therefore stall
+// the replacement. A write that fails promptly is harmless here, because it delays nothing.
 func (n *Node) CheckDisk() error {
 	if err := n.diskTests.Do(diskHangTimeout, n.dataDir.Try); errors.Is(err, datadir.ErrHanging) {
 		n.unwritten(err)

@@ -12,10 +12,11 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// With a shared configuration, the copy of a file on a node's disk has no effect. If the copy differs from the shared
-// file, either someone has edited it and expects an effect, or `lbctl config put` on another node has made it stale.
-// lbd does not guess which from the modification time. The status lists every such copy, but raises a problem only if
-// lbd saw the edit happen, or if the copy is a renewal of the shared certificate.
+// With a shared configuration, the copy of a file on a node's disk has no effect. The copy can differ from the shared
+// file for two reasons. Either someone has edited the copy and expects an effect, or `lbctl config put` on another node
+// has updated the shared file. lbd does not guess the reason from the modification time. The status lists every
+// differing copy, but raises a problem only if lbd saw the edit happen, or if the copy is a renewal of the shared
+// certificate.
 
 const diskCopyHint = "run `lbctl config put FILE...` to use the files of this node on all nodes, or remove them"
 
@@ -27,7 +28,7 @@ type diskCopies struct {
 
 type diskCopy struct {
 	digest [sha256.Size]byte
-	isNew  bool // the copy changed while the shared file did not, or is a renewal of it
+	isNew  bool // the copy changed while the shared file did not, or the copy renews the shared certificate
 }
 
 // compareDisk compares each shared file with its copy on disk. last is the previous result, or the zero value.

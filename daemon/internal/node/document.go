@@ -18,7 +18,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Some steps of a change treat edits with these actions specially.
+// These are the edit actions that some steps of a change treat specially.
 const (
 	reloadAction = "reload"
 	adoptAction  = "adopt"
@@ -49,7 +49,7 @@ func (lc *Lifecycle) readSettings(now running, owner datadir.Owner) ([]byte, err
 }
 
 // withOtherErrors extends an Origin.Read error about unset variables with the other errors in the text, so that the
-// operator sees them all at once. It skips lines that already have an error.
+// operator sees all errors at once. Lines that already have an error are skipped.
 func withOtherErrors(unread error, text []byte, o config.Options) error {
 	var all, more config.Errors
 	if !errors.As(unread, &all) || slices.ContainsFunc(all, func(e *config.Error) bool { return e.Code != config.CodeVariable }) {
@@ -64,7 +64,7 @@ func withOtherErrors(unread error, text []byte, o config.Options) error {
 	return config.Errors(slices.SortedStableFunc(slices.Values(slices.Concat(all, more)), byLine))
 }
 
-// NotBlank rejects an empty file, which is more likely the result of a failed write than intended.
+// NotBlank rejects an empty file, because such a file is more likely the result of a failed write than intended.
 func NotBlank(file string, text []byte) error {
 	if len(bytes.TrimSpace(text)) > 0 {
 		return nil
@@ -104,7 +104,7 @@ func (lc *Lifecycle) Apply(ctx context.Context, d api.Draft, a api.ChangeOptions
 			}})
 }
 
-// withDraft returns s with the draft's text and files as its shared configuration.
+// withDraft returns a copy of s whose shared configuration is replaced by the draft's text and files.
 func (s source) withDraft(d api.Draft) source {
 	s.owner, s.objects, s.edited = datadir.OwnedShared, d.Text, d.Name
 	return s.withSent(d.Files)
@@ -136,7 +136,7 @@ func (lc *Lifecycle) Diff(ctx context.Context, d api.Draft) (api.ChangeResult, e
 }
 
 // Adopt moves the objects from the file to the shared configuration in data_dir, on all nodes of a cluster. If the
-// cluster already has a shared configuration, the nodes use that instead.
+// cluster already has a shared configuration, the nodes use the existing one instead.
 func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := lc.checkAdoption(); err != nil { // check early, before a store is created
 		return api.ChangeResult{}, err
@@ -151,8 +151,8 @@ func (lc *Lifecycle) Adopt(ctx context.Context, a api.ChangeOptions) (api.Change
 	}})
 }
 
-// checkAdoption refuses to adopt a file without listeners or services, as on a witness or a new node, because that
-// would close the listeners on all other nodes.
+// checkAdoption refuses to adopt a file without listeners or services, as on a witness or a new node. Adopting such a
+// file would close the listeners on all other nodes.
 func (lc *Lifecycle) checkAdoption() error {
 	s := lc.host.Snapshot()
 	if s.running.owner != datadir.OwnedFile || s.running.listens() || lc.peerHoldsSharedConfig() {
@@ -173,8 +173,8 @@ func (lc *Lifecycle) peerHoldsSharedConfig() bool {
 	return slices.ContainsFunc(lc.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
 }
 
-// Release makes the configuration file own the objects again, using its current text. Unless discard is set, the file
-// must match the running configuration, because changes made only in the shared configuration would be lost.
+// Release makes the configuration file own the objects again, using the file's current text. Unless discard is set, the
+// file must match the running configuration, because changes made only in the shared configuration would be lost.
 func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedFile {
@@ -209,8 +209,8 @@ func (lc *Lifecycle) EditBackend(ctx context.Context, b api.BackendEdit, a api.C
 		}})
 }
 
-// inEffect reports whether b would change nothing: the backend that it adds is already listed, or the one that it
-// removes is already gone.
+// inEffect reports whether the edit b would change nothing, because the backend to add is already listed, or the
+// backend to remove is already gone.
 func inEffect(now running, b api.BackendEdit) bool {
 	pool := now.config.Pool(b.ID.Pool)
 	if pool == nil {
@@ -279,7 +279,7 @@ func entry(now running, id lb.BackendID) *config.Backend {
 	return backend(now.config.Pool(id.Pool), id.Address)
 }
 
-// isListed reports whether the configuration lists b by address, as opposed to discovering or resolving it.
+// isListed reports whether the configuration lists b by address, as opposed to a discovered or resolved backend.
 func isListed(b *config.Backend) bool { return !b.Found && b.Name == "" }
 
 func backend(p *config.Pool, address string) *config.Backend {

@@ -9,14 +9,14 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// drain tracks the drain of this node, of a listener or of a backend. docs/internals/upgrade.md has a diagram of its
-// states. Owned by run.
+// drain tracks the drain of this node, of a listener or of a backend. docs/internals/upgrade.md has a diagram of a
+// drain's states. Owned by run.
 type drain struct {
-	object  string // "node", "listener" or "backend"; the prefix of its event kinds
+	object  string // "node", "listener" or "backend"; the prefix of the drain's event kinds
 	subject string // name of the object in events
 
 	started time.Time // as saved in the override; a different start means a new drain
-	since   time.Time // started, converted to this process's monotonic clock
+	since   time.Time // the field started, converted to this process's monotonic clock
 	overdue bool      // drain.timeout has passed, so the workers end what is left
 	empty   bool      // no connections or requests remain
 
@@ -29,14 +29,15 @@ func (d *drain) isOverdue() bool   { return d.overdue }
 func (d *drain) isEmpty() bool     { return d.empty }
 func (d *drain) hasSessions() bool { return d.keepsSessions }
 
-// expire updates overdue, and reports whether it changed.
+// expire updates d.overdue, and reports whether the value changed.
 func (n *Node) expire(d *drain) bool {
 	timeout := d.sessionTime + n.running.config.Drain.Timeout
 	if d.overdue || n.opts.Now().Sub(d.since) < timeout {
 		return false
 	}
 	d.overdue = true
-	// If the drain was already overdue when this supervisor started, the previous supervisor has reported that.
+	// If the drain was already overdue when this supervisor started, the previous supervisor has already reported the
+	// timeout.
 	if !d.empty && n.started.Sub(d.since) <= timeout {
 		rest := "connections are closed"
 		if d.object == "backend" {
@@ -48,7 +49,7 @@ func (n *Node) expire(d *drain) bool {
 	return true
 }
 
-// setEmpty updates empty, and reports whether the last connection or request has just ended.
+// setEmpty updates d.empty, and reports whether the last connection or request has just ended.
 func (n *Node) setEmpty(d *drain, empty bool) bool {
 	ended := empty && !d.empty
 	d.empty = empty
@@ -102,8 +103,8 @@ func drainsThat[K comparable, D any](all map[K]D, match func(D) bool) (out map[K
 	return out
 }
 
-// countDrains counts the remaining connections and requests of drained objects, in a separate goroutine. It skips empty
-// backends and closed listeners. tick calls countDrains before starting new drains, so the workers have already been
+// countDrains counts the remaining connections and requests of drained objects, in a separate goroutine. Empty backends
+// and closed listeners are skipped. tick calls countDrains before starting new drains, so the workers have already been
 // told of every drain that is counted.
 func (n *Node) countDrains() {
 	listeners, backends := maps.Clone(n.listenerDrains), maps.Clone(n.backendDrains)

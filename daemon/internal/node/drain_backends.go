@@ -25,8 +25,8 @@ func (n *Node) tickBackendDrains() bool {
 	return changed
 }
 
-// updateBackendDrains starts and ends drains of configured backends according to the
-// overrides, and reports whether one ended.
+// updateBackendDrains starts and ends drains of configured backends according to the overrides, and reports whether any
+// drain ended.
 func (n *Node) updateBackendDrains() bool {
 	starts := map[lb.BackendID]time.Time{}
 	for id, a := range n.overrides.Backends {
@@ -41,7 +41,7 @@ func (n *Node) updateBackendDrains() bool {
 	})
 }
 
-// sessionTime returns how long a draining backend gets the requests of its sticky sessions.
+// sessionTime returns how long a draining backend keeps getting the requests of its sticky sessions.
 func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
 	if p := c.Pool(id.Pool); p != nil && p.Sticky != nil {
 		return p.Sticky.DrainTimeout
@@ -49,8 +49,9 @@ func sessionTime(c *config.Config, id lb.BackendID) time.Duration {
 	return 0
 }
 
-// firstState returns the state for new workers, which start serving before the first reconciliation. It must say which
-// draining backends still keep their sticky sessions, or a single request could move a session to another backend.
+// firstState returns the state for new workers, which start serving before the first reconciliation. The state must say
+// which draining backends still keep their sticky sessions. Without that information, a single request could move a
+// session to another backend.
 func (n *Node) firstState(c *config.Config) state.State {
 	f := plan.Observed{
 		Config: c, Overrides: n.snapshot.Load().Overrides, Seed: n.flowSeed(),
@@ -64,8 +65,8 @@ func (n *Node) firstState(c *config.Config) state.State {
 	return plan.WorkerState(f)
 }
 
-// endSessions ends the sticky sessions of a drained backend after sticky.drain_timeout. It reports
-// whether they ended now.
+// endSessions ends the sticky sessions of a drained backend after sticky.drain_timeout. The result is true if this call
+// ended the sessions.
 func (n *Node) endSessions(d *drain) bool {
 	if !d.keepsSessions || n.opts.Now().Sub(d.since) < d.sessionTime {
 		return false

@@ -13,10 +13,11 @@ import (
 )
 
 // A listener drains in three steps:
-//   - Its VIP is withdrawn. Peers stop forwarding new connections to this node, and this node forwards new connections
-//     to its peers. Until all peers know of the withdrawal, the listener still serves connections that arrive.
-//   - It rejects new connections, and closes open HTTP connections after their current requests.
-//   - When no connection is left, or after drain.timeout, its sockets are closed.
+//   - The listener's VIP is withdrawn. Peers stop forwarding new connections to this node, and this node forwards new
+//     connections to its peers. Until all peers know of the withdrawal, the listener still serves connections that
+//     arrive.
+//   - The listener rejects new connections, and closes open HTTP connections after their current requests.
+//   - When no connection is left, or after drain.timeout, the listener's sockets are closed.
 
 // withdrawTime bounds how long peers take to receive a withdrawal.
 const withdrawTime = 3 * time.Second
@@ -26,13 +27,13 @@ type listenerDrain struct {
 	drain
 	withdrawing bool // some peers may not know of the withdrawal yet
 	closing     bool
-	closed      bool // its sockets are closed
+	closed      bool // the listener's sockets are closed
 }
 
 func (d *listenerDrain) isClosed() bool { return d.closed }
 
-// DrainListener starts or ends the drain of a listener. To end a drain it first reopens the sockets. If that fails, the
-// listener stays drained.
+// DrainListener starts or ends the drain of a listener. To end a drain, it first reopens the sockets. If they cannot be
+// opened, the listener stays drained.
 func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
 	if !drain { // a concurrent configuration change would still treat the listener as drained
 		if err := n.AwaitServing(ctx); err != nil {
@@ -120,16 +121,15 @@ func (n *Node) tickListenerDrains() bool {
 	return changed
 }
 
-// updateListenerDrains starts and ends drains according to the overrides, and reports
-// whether one ended.
+// updateListenerDrains starts and ends drains according to the overrides, and reports whether any drain ended.
 func (n *Node) updateListenerDrains() bool {
 	return updateDrains(n.listenerDrains, n.overrides.Listeners, func(name string, started time.Time) *listenerDrain {
 		return &listenerDrain{drain: n.newDrain("listener", name, started), withdrawing: n.withdrawing(name)}
 	})
 }
 
-// closeListener closes a listener's sockets in a separate goroutine, which holds the overrideChanges semaphore. If an
-// operator ends the drain at the same time, the sockets therefore either stay open or are reopened.
+// closeListener closes a listener's sockets in a separate goroutine, which holds the overrideChanges semaphore. So if
+// an operator ends the drain at the same time, the sockets either stay open or are reopened.
 func (n *Node) closeListener(name string, d *listenerDrain) {
 	d.closing = true
 	n.group.Go(func() {
@@ -152,8 +152,8 @@ func (n *Node) closeListener(name string, d *listenerDrain) {
 func (n *Node) closeDrained(name string, started time.Time) (closed bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), applyTime)
 	defer cancel()
-	// A configuration change locks the supervisor first and n.sockets second. This function locks them in the opposite
-	// order. To avoid a deadlock, it first blocks configuration changes.
+	// A configuration change locks the supervisor first and n.sockets second. This function takes the two locks in the
+	// opposite order. To avoid a deadlock, block configuration changes first.
 	if err := n.config.changes.acquire(ctx); err != nil {
 		return false, err
 	}

@@ -11,23 +11,22 @@ import (
 // cutTime is how long the workers get to close the remaining connections of an overdue drain.
 const cutTime = 5 * time.Second
 
-// quietTime is how long a node must have no connection before it counts as empty. Short
-// connections may arrive between two counts, until the load balancer in front stops sending
-// them.
+// quietTime is how long a node must have no connection before it counts as empty. A single count of zero is not enough,
+// because short connections may come and go between two counts, until the load balancer in front stops sending traffic.
 const quietTime = 5 * time.Second
 
 // nodeDrain is the drain of this node.
 type nodeDrain struct {
 	drain
 	leaving bool          // started by Leave, not by an operator
-	done    chan struct{} // closed when empty, or cutTime after the timeout; nil without a drain
+	done    chan struct{} // closed when the node is empty, or cutTime after the timeout; nil without a drain
 
 	accepted float64   // accepted connections at the last count
 	lastBusy time.Time // when a count last found an open or newly accepted connection
 }
 
-// Leave drains this node, and returns when it is empty, drain.timeout is over, or ctx ends.
-// It is the first step after SIGTERM. The next start does not continue this drain.
+// Leave drains this node, and waits until the node is empty, drain.timeout is over, or ctx ends. Leave is the first
+// step after SIGTERM. The next start does not continue this drain.
 func (n *Node) Leave(ctx context.Context) error {
 	var done chan struct{}
 	err := n.do(func() {
@@ -94,7 +93,7 @@ func (n *Node) countNodeConnections(s stats.Stats) {
 }
 
 // isQuiet reports whether the node has had no connection for quietTime. For a leaving node a single moment without
-// connections is enough, because it closes its listeners next.
+// connections is enough, because that node closes its listeners next.
 func (d *nodeDrain) isQuiet(s stats.Stats, now time.Time) bool {
 	accepted := 0.0
 	for _, x := range s.Samples {

@@ -35,14 +35,14 @@ const (
 	pieceBytes    = 512 << 10
 )
 
-// Calls sends requests to single nodes, like cluster.Cluster.
+// Calls sends requests to single nodes. cluster.Cluster implements it.
 type Calls interface {
 	Call(ctx context.Context, peer, topic string, request []byte) ([]byte, error)
 	Handle(topic string, reply func(request []byte) ([]byte, error))
 }
 
-// proposal describes an edited configuration that a peer should check. The peer fetches its data separately: the text,
-// followed by the encoded files.
+// proposal describes an edited configuration that a peer should check. The peer fetches the proposal's data separately.
+// That data is the text, followed by the encoded files.
 type proposal struct {
 	ID         string `json:"id"`
 	From       string `json:"from"`
@@ -60,13 +60,13 @@ type pieceRequest struct {
 
 // dryRuns tracks the dry runs in progress, both this node's and its peers'.
 type dryRuns struct {
-	data    sync.Map // maps the ID of this node's proposal to its []byte
-	results sync.Map // maps the ID of a peer's proposal to its api.NodeResult
+	data    sync.Map // maps the ID of each of this node's proposals to the proposal's data ([]byte)
+	results sync.Map // maps the ID of each peer's proposal to the api.NodeResult for that proposal
 	queue   chan proposal
 }
 
 // askPeers has every other node check a configuration, and returns their results. took is how long the check took on
-// this node, which scales the timeout.
+// this node. The timeout grows with that time.
 func (lc *Lifecycle) askPeers(ctx context.Context, then running, adoption uint64, took time.Duration) []api.NodeResult {
 	if lc.calls == nil {
 		return nil
@@ -143,8 +143,8 @@ func (d *dryRuns) replyPiece(request []byte) ([]byte, error) {
 	return data[q.From:min(len(data), q.From+pieceBytes)], nil
 }
 
-// replyResult answers a poll with the proposal's result so far. It only queues a new proposal, because a call handler
-// must not block.
+// replyResult answers a poll with the proposal's result so far. A new proposal is only queued here, because a call
+// handler must not block.
 func (d *dryRuns) replyResult(request []byte) ([]byte, error) {
 	var p proposal
 	if err := json.Unmarshal(request, &p); err != nil {
@@ -186,7 +186,7 @@ func (lc *Lifecycle) judge(ctx context.Context, p proposal) api.NodeResult {
 	return api.NodeResult{State: api.EditAccepted}
 }
 
-// fetch downloads the text and the files of a proposal. It skips the files if this node already has the same set.
+// fetch downloads the text and the files of a proposal. The files are skipped if this node already has the same set.
 func (lc *Lifecycle) fetch(ctx context.Context, p proposal, own *sharedfiles.Set) (text []byte, files *sharedfiles.Set, err error) {
 	want := p.TotalBytes
 	if p.Files == own.ID() {
@@ -210,7 +210,7 @@ func (lc *Lifecycle) fetch(ctx context.Context, p proposal, own *sharedfiles.Set
 	return bytes.Clone(data[:p.TextBytes]), files, err
 }
 
-// rehearse has the workers build a configuration, and binds its addresses without listening on them.
+// rehearse has the workers build a configuration, and binds the configured addresses without listening on them.
 func (lc *Lifecycle) rehearse(ctx context.Context, now, then running) error {
 	then.generation = lc.next(now.generation)
 	if built, err := lc.apply(ctx, then, nil); err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Kind classifies an Error by what a caller can do about it.
+// Kind classifies an Error by what a caller can do about the error.
 type Kind int
 
 // The kinds of errors.
@@ -17,11 +17,11 @@ const (
 	OwnedByFile             // the file owns the objects
 	NotFound                // no such backend, pool, node or generation
 	Conflict                // the request was made for another generation
-	OtherNode               // only the named node can do it
+	OtherNode               // only the named node can execute the command
 	Busy                    // too many changes are waiting
 	Unwritable              // state could not be saved
 	Rejected                // the configuration or one of its files is invalid
-	Unbuilt                 // the workers could not build it or bind its addresses
+	Unbuilt                 // the workers could not build the configuration or bind its addresses
 	NotReady                // the new workers did not become ready
 	Invalid                 // the request is malformed
 	Late                    // the change is saved, but some workers have not applied it
@@ -35,9 +35,9 @@ type Error struct {
 	Kind Kind
 	Text string
 	Hint string
-	Err  error // the cause; Text includes its message
+	Err  error // the cause; Text includes the cause's message
 
-	public string // Text without configuration values; empty if Text contains none
+	public string // Text without configuration values; empty if Text contains no such values
 	// Workers lists each worker's result if the workers rejected a change.
 	Workers []api.BuildResult
 }
@@ -60,7 +60,7 @@ func (e *Error) Public() string {
 func (e *Error) Unwrap() error { return e.Err }
 
 // errStopping tells the client to resend its command to the next supervisor. A command that has already taken effect
-// may return it only if the command is idempotent, like a drain. Any other command must pass its error through
+// may return errStopping only if the command is idempotent, like a drain. Any other command must pass its error through
 // afterEffect.
 var errStopping = fail(Restart, "repeat the command", "lbd is stopping")
 
@@ -74,8 +74,8 @@ func afterEffect(err error) error {
 	return err
 }
 
-// gaveUp returns the error for a command whose context ended before it could start, or nil if ctx is still live.
-// Cancellation is reported as Restart, because lbd cancels all commands when it stops.
+// gaveUp returns the error for a command whose context ended before the command could start, or nil if ctx is still
+// live. Cancellation is reported as Restart, because lbd cancels all commands when it stops.
 func gaveUp(ctx context.Context, why string) error {
 	switch err := ctx.Err(); {
 	case err == nil:

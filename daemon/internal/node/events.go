@@ -19,8 +19,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// ringSize is how many events the ring holds. When it is full, it drops the oldest routine event if there are more than
-// maxRoutine, and otherwise the oldest event of any kind.
+// ringSize is how many events the ring holds. A full ring drops its oldest routine event if it holds more than
+// maxRoutine routine events. Otherwise it drops its oldest event of any kind.
 const (
 	ringSize   = 1024
 	maxRoutine = ringSize / 8
@@ -75,8 +75,8 @@ func (r *ring) keep(e lb.Event) {
 	r.events = slices.Delete(r.events, oldest, oldest+1)
 }
 
-// after returns the events after a sequence number, oldest first, and a channel that the
-// next event closes.
+// after returns the events after a sequence number, oldest first. It also returns a channel that is closed when the
+// next event arrives.
 func (r *ring) after(seq uint64) ([]lb.Event, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -111,8 +111,8 @@ func (r *ring) keepIn(path string) error {
 	return r.rewrite()
 }
 
-// rewrite replaces the file with the events now in the ring. If that fails, saving stops, because the file must not
-// grow without limit.
+// rewrite replaces the file with the events now in the ring. If the rewrite fails, no more events are saved, because
+// the file must not grow without limit.
 func (r *ring) rewrite() error {
 	r.drop()
 	all := r.since(0)
@@ -213,8 +213,8 @@ func (n *Node) event(e lb.Event) {
 	n.log.Log(context.Background(), levelOf(e.Kind), e.Kind, "subject", e.Subject, "reason", e.Reason, "detail", e.Detail)
 }
 
-// warningKinds lists the event kinds that are logged as warnings, by the part after the dot. For example, "down"
-// matches backend.down.
+// warningKinds lists the event kinds that are logged as warnings. Each entry is the part of the kind after the dot. For
+// example, "down" matches backend.down.
 var warningKinds = []string{
 	"down", "ejected", "stuck", "rejected", "failed", "upgrade-failed", "error", "exceeded", "drain-overdue", "reverted", "drift",
 	"withdrawn", "busy",
@@ -228,6 +228,6 @@ func levelOf(kind string) slog.Level {
 	return slog.LevelInfo
 }
 
-// Events returns the events after a sequence number, oldest first, and a channel that the
-// next event closes.
+// Events returns the events after a sequence number, oldest first. It also returns a channel that is closed when the
+// next event arrives.
 func (n *Node) Events(after uint64) ([]lb.Event, <-chan struct{}) { return n.events.after(after) }

@@ -35,7 +35,7 @@ func Reader(config string) func(name string) ([]byte, error) {
 	}
 }
 
-// PathOf returns the path of a file that the configuration at cfg names.
+// PathOf returns the path of a file that is named in the configuration file cfg.
 func PathOf(cfg, name string) string {
 	switch {
 	case name == config.SystemCAs:
@@ -46,9 +46,9 @@ func PathOf(cfg, name string) string {
 	return filepath.Join(filepath.Dir(cfg), name)
 }
 
-// lbd polls for changed files. inotify would report a change at once, but for a file behind a symbolic link (certbot,
-// Kubernetes) it would need a watch on every directory along the path. A check costs 1 to 2 µs per file, and polling
-// slows down so that it uses at most 1/checkShare of a CPU.
+// lbd polls for changed files. inotify would report a change at once, but a file behind a symbolic link (certbot,
+// Kubernetes) would need a watch on every directory along the path. A check costs 1 to 2 µs per file, and polling slows
+// down as needed to use at most 1/checkShare of a CPU.
 const (
 	filesEvery      = 2 * time.Second
 	checkShare      = 50
@@ -57,7 +57,7 @@ const (
 )
 
 // stamp identifies the state of a file. Two writes within one tick of the file system's clock can give equal stamps.
-// That does no harm, because a file is read only when its stamp has not changed between two checks.
+// Equal stamps do no harm here, because a file is read only when its stamp has not changed between two checks.
 type stamp struct {
 	device, inode     uint64
 	size              int64
@@ -181,7 +181,7 @@ func (lc *Lifecycle) reportApplied(r running) {
 // fileReloads counts the results of file reloads.
 type fileReloads struct{ applied, rejected atomic.Uint64 }
 
-// noteFiles records file errors for the status, and emits an event when they change. Called by run.
+// noteFiles records file errors for the status, and emits an event when the errors change. Called by run.
 func (lc *Lifecycle) noteFiles(err error) {
 	lines := fileTroubles(err)
 	if slices.Equal(lines, lc.badFiles) {
@@ -221,7 +221,8 @@ func fileTroubles(err error) []string {
 	return lines
 }
 
-// differing returns the names of files with different contents, and of those in only one of the maps.
+// differing returns the names of the files that have different contents in the two maps, or that appear in only one
+// map.
 func differing(old, now map[string][]byte) []string {
 	var names []string
 	for name, text := range now {
@@ -262,7 +263,7 @@ func (lc *Lifecycle) namedPaths() []string {
 			paths = append(paths, PathOf(now.file, sub))
 		}
 		for cert, key := range certfile.Pairs(name, content) {
-			if now.contents[cert] == nil || now.contents[key] == nil { // watch an invalid pair, since it may be corrected
+			if now.contents[cert] == nil || now.contents[key] == nil { // watch an invalid pair too, since someone may correct it
 				paths = append(paths, PathOf(now.file, cert), PathOf(now.file, key))
 			}
 		}

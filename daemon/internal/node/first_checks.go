@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/plan"
 )
 
-// firstChecksTime limits how long a starting node waits for the first health check results. Without those results, its
-// pools would reject clients.
+// firstChecksTime limits how long a starting node waits for the first health check results. The node waits because its
+// pools would reject clients without those results.
 const firstChecksTime = 10 * time.Second
 
 // firstChecks tracks a starting node's wait for its first health check results. The wait ends permanently once the node

@@ -141,8 +141,8 @@ func (lc *Lifecycle) sharedHistory(ctx context.Context) []sharedconfig.Entry {
 	return all
 }
 
-// savedRevisions returns the first record of each revision in data_dir, newest first. Later records of a revision
-// are reloads and trials.
+// savedRevisions returns the first record of each revision in data_dir, newest first. Later records of a revision are
+// skipped, because they come from reloads and trials.
 func (lc *Lifecycle) savedRevisions() []datadir.Record {
 	var all []datadir.Record
 	for _, g := range lc.dataDir.List() {

@@ -25,20 +25,20 @@ type Supervisor interface {
 	Apply(context.Context, Update) error
 	Adopted() map[string][]byte // the configuration files that adopted workers serve, by name
 	SetState(state.State)       // does not wait for the workers
-	// Hold(true) stops the workers from accepting connections, and Hold(false) lets them accept again. It does not
-	// wait.
+	// Hold(true) stops the workers from accepting connections, and Hold(false) lets them accept again. Hold does not
+	// wait for the workers.
 	Hold(bool)
-	// AwaitState waits until every worker has applied the last SetState. If the context ends first, it returns the
-	// workers that have not.
+	// AwaitState waits until every worker has applied the last SetState. If the context ends first, the result lists
+	// the workers that still lack the state.
 	AwaitState(context.Context) (lacking []string)
-	// Upgrade replaces the workers with new ones that run binary, and returns when they serve. An empty binary means
-	// the path from which lbd was started.
+	// Upgrade replaces the workers with new workers that run binary, and waits until the new workers serve. If binary
+	// is "", the path from which lbd was started is used.
 	Upgrade(ctx context.Context, binary string) error
 	Unapplied(*config.Config) []string // keys that the running workers cannot apply
-	// DrainWorker starts or ends the drain of a worker. It may return ErrNoWorker or ErrLastWorker.
+	// DrainWorker starts or ends the drain of a worker. Possible errors include ErrNoWorker and ErrLastWorker.
 	DrainWorker(ctx context.Context, name string, drain bool) error
-	// CloseListener closes the sockets of a listener, keeps its connections, and reports
-	// whether there were any sockets. OpenListener opens them again.
+	// CloseListener closes a listener's listening sockets, but keeps its connections. It reports whether there were any
+	// sockets to close. OpenListener opens the sockets again.
 	CloseListener(ctx context.Context, name string) (closed bool, err error)
 	OpenListener(ctx context.Context, name string) error
 	Stats() stats.Stats // totals, including workers that have exited
@@ -55,12 +55,12 @@ type Supervisor interface {
 
 // Certificates obtains certificates from a CA automatically.
 type Certificates interface {
-	// Files returns the obtained certificates and the other data that workers need for them, keyed by the file names
-	// under which they appear in a configuration.
+	// Files returns the obtained certificates and the related data that workers need. The keys are the file names that
+	// a configuration uses for them.
 	Files(*config.Config) map[string][]byte
 	// Applied tells the issuer which configuration and files the workers now serve.
 	Applied(*config.Config, map[string][]byte)
-	// Changed signals that Files would return something other than what the workers have.
+	// Changed signals that the workers' files no longer match the result of Files.
 	Changed() <-chan struct{}
 	Wake() // call after the cluster changes; does not block
 	Samples() []stats.Sample
@@ -74,11 +74,11 @@ type Update struct {
 	Document   []byte
 	Files      map[string][]byte // contents of every file that the configuration names, by path
 	Config     *config.Config
-	Drained    []string // listeners whose sockets Apply must not open; it does not close them
-	// State carries the operator overrides for the first workers, until SetState replaces it.
+	Drained    []string // listeners whose sockets Apply must not open; Apply leaves open sockets alone
+	// State carries the operator overrides for the first workers, until SetState is called.
 	State state.State
-	// Persist is called once, after every worker has built the update, and before any
-	// worker switches to it. An error leaves everything unchanged.
+	// Persist is called once, after every worker has built the update, and before any worker switches to the update. An
+	// error leaves everything unchanged.
 	Persist func() error
 	// Rehearsal makes the workers discard the configuration after building it. New addresses are bound, but accept no
 	// connections.
@@ -86,10 +86,10 @@ type Update struct {
 	// Built, if set, receives the result of each worker. Calls may be concurrent.
 	Built func(worker string, pid int, took time.Duration, err error)
 	// BeforeAccept, if set, is called after the first workers have switched to the configuration and before they accept
-	// connections. It is not called for adopted workers, which accept already.
+	// connections. BeforeAccept is not called for adopted workers, because they are accepting already.
 	BeforeAccept func()
-	// FullState supplies the state, in place of State, for workers that replace adopted ones. Only the first Apply may
-	// call it.
+	// FullState is used instead of State for workers that replace adopted workers. Only the first Apply may call
+	// FullState.
 	FullState func() state.State
 }
 
@@ -102,26 +102,26 @@ type Datapath interface {
 	CutOffPeers() []netip.Addr // silent peers that may still be alive
 	DeadPeers() []netip.Addr   // silent peers with no sign of life for 14 s
 	// PinnedFlows lists this node's connections whose rows now belong to other nodes. EndNATFlows removes all flows of
-	// NAT services, and returns how many it removed.
+	// NAT services, and returns the number of removed flows.
 	PinnedFlows() ([]steering.PinnedFlow, error)
 	EndNATFlows() (int, error)
 	NATFlows() map[lb.BackendID]int // open flows of NAT services, counted after the last Apply
 	Samples() []stats.Sample
 }
 
-// Announcer replies to ARP and neighbour discovery for VIPs. Its creator sends its events to
+// Announcer replies to ARP and neighbour discovery for VIPs. Whoever creates the Announcer passes its events to
 // Node.Note.
 type Announcer interface {
 	Assign(steering.Assignment) // does not wait
 	Report() steering.ClaimReport
 }
 
-// Fastpath describes the mode in which the fast path runs, and why it is limited if it is.
+// Fastpath describes the mode in which the fast path runs, and the reasons for any limitations.
 type Fastpath struct {
 	Mode       string            // native | generic | sk_lookup | off
 	Loaded     bool              // the programs are in the kernel, even if the mode is off
 	Interfaces map[string]string // interface -> native | generic | off
-	Reason     string            // why Mode is not the best one; empty if it is
+	Reason     string            // why a better mode is not in use; empty in the best mode
 	Problems   []string          // problems that an operator can fix
 	Notes      []string          // limitations that this host cannot avoid
 }
@@ -132,7 +132,8 @@ func (f Fastpath) Forwards() bool {
 	return attached(f.Mode) || slices.ContainsFunc(slices.Collect(maps.Values(f.Interfaces)), attached)
 }
 
-// Readiness decides whether this node withdraws from the traffic of its cluster. It calls Node.Wake after a change.
+// Readiness decides whether this node withdraws from the cluster's traffic. The implementation calls Node.Wake when its
+// decision changes.
 type Readiness interface {
 	State() readiness.State
 	Wake() // call after publishing a Snapshot; does not block
@@ -141,7 +142,7 @@ type Readiness interface {
 // Path describes how the datapath handles a flow.
 type Path struct {
 	Err     error     // set if the BPF programs could not be run
-	Reason  lb.Reason // the reason for their verdict; empty if no XDP program runs
+	Reason  lb.Reason // the reason for the programs' verdict; empty if no XDP program runs
 	Dropped bool      // the verdict is to drop the packet
 
 	VIP   string   // empty if no VIP matches, so that the packet passes unchanged
@@ -155,7 +156,7 @@ type Path struct {
 	Backend string // backend for new flows of the service
 }
 
-// Monitor checks backends. Its creator sends its changes to Node.Note.
+// Monitor checks backends. Whoever creates the Monitor passes the health changes to Node.Note.
 type Monitor interface {
 	// Update replaces the health check targets. Pools listed in unchanged keep their existing targets.
 	Update(targets []plan.Target, unchanged map[string]bool)
@@ -165,8 +166,8 @@ type Monitor interface {
 	Reports() []api.HealthReport // sorted by identity
 }
 
-// Discovery finds backends that a configuration does not list by address. Its creator sends
-// its events to Node.Note.
+// Discovery finds backends that a configuration does not list by address. Whoever creates the Discovery passes its
+// events to Node.Note.
 type Discovery interface {
 	// Recall provides the saved results of an earlier process, by source.
 	Recall(map[string][]config.Backend)
@@ -180,7 +181,7 @@ type Discovery interface {
 	Sources() []api.SourceStatus // sorted by name
 }
 
-// Speaker announces addresses to routers. Its creator sends its events to Node.Note.
+// Speaker announces addresses to routers. Whoever creates the Speaker passes its events to Node.Note.
 type Speaker interface {
 	// Announce changes the routers and the announced addresses, and does not wait for the
 	// routers.
@@ -188,8 +189,7 @@ type Speaker interface {
 	Peers() []api.BGPPeer // sorted by address
 }
 
-// Cluster is the membership of this node in a cluster. Its creator sends its events to
-// Node.Note.
+// Cluster is this node's membership in a cluster. Whoever creates the Cluster passes its events to Node.Note.
 type Cluster interface {
 	SetReady(bool)            // whether this node can serve
 	SetTrial(int)             // see steering.Member.Trial

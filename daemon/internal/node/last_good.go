@@ -13,11 +13,11 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// When a file becomes invalid, a running node keeps using its previous content. To allow the same after a restart,
-// data_dir holds a copy of the files that the workers use from this node's disk.
+// When a file becomes invalid, a running node keeps using the file's previous content. To allow the same after a
+// restart, data_dir holds a copy of the files that the workers use from this node's disk.
 
-// lastGoodFiles returns the file contents that were in use before this process started: the copy in data_dir, overlaid
-// with what adopted workers still serve.
+// lastGoodFiles returns the file contents that were in use before this process started. They come from the copy in
+// data_dir, except that the files that adopted workers still serve take precedence.
 func (lc *Lifecycle) lastGoodFiles() map[string][]byte {
 	var set *sharedfiles.Set
 	data, err := lc.dataDir.ReadLastGood()
@@ -63,7 +63,7 @@ func (lc *Lifecycle) saveFiles(r running) error {
 			total += len(name) + len(content)
 		}
 	}
-	if total > api.MaxSharedBytes { // keep only the lists, which are downloaded and so break most often
+	if total > api.MaxSharedBytes { // keep only the network lists, which break most often because they are downloaded
 		lists := r.listed.Lists()
 		maps.DeleteFunc(files, func(name string, _ api.File) bool { return !slices.Contains(lists, name) })
 	}

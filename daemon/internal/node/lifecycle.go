@@ -24,8 +24,8 @@ import (
 //	preview   compares the result with the running configuration, and rejects harmful changes (review.go)
 //	switchTo  has the workers build it, saves it, and hands it to the node
 //
-// A Lifecycle knows nothing about packets, sockets or health checks. It reaches the rest of the node only through host.
-// Its exported methods may be called concurrently.
+// A Lifecycle knows nothing about packets, sockets or health checks, and reaches the rest of the node only through the
+// host interface. The exported methods may be called concurrently.
 type Lifecycle struct {
 	host    host
 	origin  Origin
@@ -35,7 +35,7 @@ type Lifecycle struct {
 	log     *slog.Logger
 	now     func() time.Time
 
-	// These come from Options, which says which of them may be nil.
+	// These fields are copied from Options. See there for which may be nil.
 	workers workerFacts
 	finder  Discovery
 	issuer  Certificates
@@ -77,7 +77,7 @@ type host interface {
 	unwritten(error)
 	overrideUpcoming(context.Context, *config.Config) (done func())
 
-	// updateWorkers adds the drains and the health of backends to an update, and sends it to the workers.
+	// updateWorkers adds the drains and the health of backends to an update, and sends the update to the workers.
 	updateWorkers(context.Context, Update) error
 	// holdSteering stops the loop from updating the datapath's steering until release is called. release may be called
 	// more than once.
@@ -112,8 +112,8 @@ func newLifecycle(h host, o Options) *Lifecycle {
 // current returns the configuration that the workers serve.
 func (lc *Lifecycle) current() running { return lc.host.Snapshot().running }
 
-// start launches the goroutines that follow the files, the store and other nodes' dry runs until ctx ends. wait returns
-// when they have all exited.
+// start launches the goroutines that follow the files, the store and other nodes' dry runs until ctx ends. The method
+// wait blocks until these goroutines have exited.
 func (lc *Lifecycle) start(ctx context.Context) {
 	lc.group.Go(func() { lc.runFiles(ctx) })
 	lc.group.Go(func() { lc.runSaveFiles(ctx) })
@@ -127,15 +127,15 @@ func (lc *Lifecycle) start(ctx context.Context) {
 
 func (lc *Lifecycle) wait() { lc.group.Wait() }
 
-// tick starts the changes that are due, and reports whether the status needs an update. The loop calls it.
+// tick starts the changes that are due, and reports whether the status needs an update. Called by the node's loop.
 func (lc *Lifecycle) tick() bool {
 	lc.tickDiscovery()
 	lc.tickTrial()
 	return lc.tickCertificates()
 }
 
-// report adds the configuration's problems and notes to a new snapshot. The loop calls it. settled is false while the
-// workers are about to be started or replaced.
+// report adds the configuration's problems and notes to a new snapshot. settled is false while the workers are about to
+// be started or replaced. Called by the node's loop.
 func (lc *Lifecycle) report(s *Snapshot, settled bool) {
 	add := func(subject, text, do string) {
 		s.Problems = append(s.Problems, api.Problem{Subject: subject, Text: text, Do: do})

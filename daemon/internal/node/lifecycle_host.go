@@ -8,7 +8,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// This file implements the host interface, through which a Lifecycle calls its Node. The methods are documented there.
+// This file implements the host interface, through which a Lifecycle calls its Node. The methods are documented at the
+// interface.
 
 // Config returns the part of the node that shows and changes its configuration.
 func (n *Node) Config() *Lifecycle { return n.config }
@@ -42,8 +43,8 @@ func (n *Node) use(r running) {
 	}
 }
 
-// fullState returns the state for workers that replace adopted ones during boot. Unlike the first workers of a node, they
-// get traffic at once, so they need the saved health of the backends.
+// fullState returns the state for workers that replace adopted workers during boot. Unlike a node's first workers,
+// these replacements get traffic at once, so they need the saved health of the backends.
 func (n *Node) fullState() state.State {
 	n.updateNodeDrain()
 	return plan.Derive(n.observeAll()).State

@@ -15,7 +15,7 @@ type liveness struct {
 	unattended bool      // slots exist, but no thread has accepted on them since goneSince
 }
 
-// observe records when the node lost its last live slot, or the last thread that accepts on one.
+// observe records when the node lost its last live slot, or its last thread that accepts connections on a slot.
 func (l *liveness) observe(sockets []steering.SteeredBind, now time.Time) {
 	_, live := plan.CountSlots(sockets)
 	switch {

@@ -42,16 +42,16 @@ type State struct {
 	refused    []byte   // the file's text, if current runs only because a reload has rejected that text
 	isRetry    bool     // the start has already failed once
 	warnings   []string // problems found in data_dir
-	lockErr    error    // why data_dir could not be locked; nothing can be saved while it is set
+	lockErr    error    // why data_dir could not be locked; nothing can be saved while this error is set
 }
 
-// Config returns the first configuration. The caller opens the supervisor, the datapath and
-// the cluster with it.
+// Config returns the first configuration. The caller uses this configuration to open the supervisor, the datapath and
+// the cluster.
 func (s *State) Config() *config.Config { return s.config }
 
-// Load reads the configuration file and data_dir, and selects the first configuration. Normally that is the file, with
-// the objects from the shared configuration if an operator has adopted them. If the file is invalid, Load falls back on
-// the last generation that ran. If there is none, it returns the file's error.
+// Load reads the configuration file and data_dir, and selects the first configuration. Normally it selects the file. If
+// an operator has adopted the objects, they come from the shared configuration instead. If the file is invalid, Load
+// falls back on the last generation that ran. If no generation has run, Load returns the file's error.
 func Load(o Origin) (_ *State, err error) {
 	o.File, err = filepath.Abs(o.File)
 	if err != nil {
@@ -81,8 +81,8 @@ func Load(o Origin) (_ *State, err error) {
 	return s, nil
 }
 
-// revert restores the previous generation if the time to confirm a change passed while no
-// supervisor ran. If that fails, the change stays unconfirmed, and the node tries again.
+// revert restores the previous generation if the time to confirm a change passed while no supervisor ran. If the
+// restore fails, the change stays unconfirmed, and the node tries again.
 func (s *State) revert(now time.Time) {
 	if !trialOver(s.trial, now) || s.source.owner != datadir.OwnedShared {
 		return
@@ -104,8 +104,8 @@ func (s *State) revert(now time.Time) {
 	s.source, s.config, s.reverted, s.trial = then, c, &back.Generation, nil
 }
 
-// openDataDir opens data_dir. Missing permissions are reported, but are no error, because a
-// load balancer must start on a read-only disk.
+// openDataDir opens data_dir. Missing permissions are reported but do not make the call fail, because a load balancer
+// must start on a read-only disk.
 func (s *State) openDataDir(dir string) error {
 	s.dir = datadir.Dir{Path: dir}
 	if err := s.dir.CheckFormat(); err != nil {
@@ -187,16 +187,17 @@ func (s *State) choose() error {
 	return s.useLast(s.rejected)
 }
 
-// rejectBlank rejects an empty file. Otherwise a failed write would start an empty node in the default directories.
+// rejectBlank rejects an empty file. Without this check, a failed write to the file would make lbd start as an empty
+// node in the default directories.
 func (s *State) rejectBlank() {
 	if s.rejected == nil && s.origin.Compiled == nil {
 		s.rejected = NotBlank(s.source.file, s.source.settings)
 	}
 }
 
-// checkEdit rejects a changed file if an earlier reload has rejected it, or if it looks truncated. On a cluster member,
-// a file without listeners and services does not count as truncated, because the operator may have removed them in
-// order to follow the shared configuration.
+// checkEdit rejects a changed file that an earlier reload has rejected, or that looks truncated. On a cluster member, a
+// file without listeners and services does not count as truncated, because the operator may have removed those sections
+// in order to follow the shared configuration.
 func (s *State) checkEdit() error {
 	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
 	if refused == nil && (!LooksTruncated(s.config) || s.config.Cluster != nil) {
@@ -257,8 +258,8 @@ func (s *State) currentSource() source {
 	return last
 }
 
-// Replaced returns the configuration that ran before this process. It returns nil if there was none, or if its text is
-// unchanged or no longer valid.
+// Replaced returns the configuration that ran before this process. The result is nil if no configuration ran, or if the
+// earlier text is unchanged or no longer valid.
 func (s *State) Replaced() *config.Config {
 	if !s.hasRun() || s.source.same(s.currentSource()) {
 		return nil
@@ -270,7 +271,8 @@ func (s *State) Replaced() *config.Config {
 	return c
 }
 
-// InSharedConfig reports whether one of the errors of Load is in the saved shared configuration, or in a file that it names.
+// InSharedConfig reports whether any error from Load is in the saved shared configuration, or in a file named by that
+// configuration.
 func InSharedConfig(es config.Errors) bool {
 	return slices.ContainsFunc(es, func(e *config.Error) bool { return e.File == sharedConfigName })
 }

@@ -4,7 +4,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// checkMatch rejects a change that was requested for another generation than the running one.
+// checkMatch rejects a change that was requested for a generation other than the running generation.
 func checkMatch(a api.ChangeOptions, now Generation) error {
 	if a.Match == "" || a.Match == now.String() {
 		return nil

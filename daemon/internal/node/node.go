@@ -1,11 +1,11 @@
 // Package node keeps the parts of one lbd process consistent while reloads, operator commands, and failures of
-// backends, workers and peers arrive in any order. It holds the state that they all change: the running configuration,
-// the overrides and the observed health.
+// backends, workers and peers arrive in any order. The package holds the state that all these events change: the
+// running configuration, the overrides and the observed health.
 //
-// One loop, Node.Run, owns this state. Requests of the admin API, signals, and changes of health, cluster and
-// workers reach the loop through channels. After each of them the loop reconciles: the pure function plan.Derive
-// computes the desired state from the observed one, and the loop applies the differences to the workers, the
-// datapath, the monitor and the cluster. Readers get an immutable Snapshot. All methods of Node may be called
+// One loop, Node.Run, owns this state. Admin API requests, signals, and changes in health, the cluster and the workers
+// reach the loop through channels. After each of these inputs, the loop reconciles. That is, the pure function
+// plan.Derive computes the desired state from the observed state, and the loop applies the differences to the workers,
+// the datapath, the monitor and the cluster. Readers get an immutable Snapshot. All methods of Node may be called
 // concurrently. Lifecycle prepares each new configuration outside the loop. Start at Load, New and Run.
 //
 //	state, err := node.Load(node.Origin{File: file})
@@ -54,25 +54,28 @@ type Options struct {
 	Announcer  Announcer          // nil if VIPs are routed
 	Speaker    Speaker            // nil if this node announces no routes
 	Readiness  Readiness          // if nil, the node never withdraws
-	// CatchUp waits until the other nodes' gossip records have arrived. If it is nil, the node starts without waiting.
+	// CatchUp waits until the other nodes' gossip records have arrived. If CatchUp is nil, the node starts without
+	// waiting.
 	CatchUp func(context.Context)
 	// Discovery is nil if pools have only the listed backends.
 	Discovery Discovery
 	// Certificates is nil if no certificate can come from a CA.
 	Certificates Certificates
-	// BanReports delivers the workers' reports for the rules in protect.ban. If it is nil, there are no automatic bans.
+	// BanReports delivers the workers' reports for the rules in protect.ban. If the channel is nil, there are no
+	// automatic bans.
 	BanReports <-chan stats.BanReport
-	// DatapathError is why there is no Datapath. With fastpath.required, New returns it.
+	// DatapathError is why there is no Datapath. If fastpath.required is set, New fails with this error.
 	DatapathError error
 	Version       string
 	Events        string       // file that preserves events across restarts; may be empty
 	Log           *slog.Logger // defaults to slog.Default()
-	// Addresses returns the addresses of all interfaces other than lo. By default it asks the host.
+	// Addresses returns the addresses of all interfaces other than lo. The default function asks the host.
 	Addresses func() ([]netip.Addr, error)
-	// AddressesChanged signals that the addresses may have changed. If it is nil, the node polls them.
+	// AddressesChanged signals that the addresses may have changed. If the channel is nil, the node polls the
+	// addresses.
 	AddressesChanged <-chan struct{}
 	Now              func() time.Time // defaults to time.Now
-	// VIPHistory is the path of the file that preserves the recent states of VIPs across restarts. It may be empty.
+	// VIPHistory is the path of the file that preserves the recent states of VIPs across restarts. The path may be "".
 	VIPHistory string
 }
 
@@ -109,7 +112,7 @@ type Node struct {
 	group           sync.WaitGroup           // goroutines that run started
 
 	// sockets is locked while the datapath uses the supervisor's socket descriptors, and also while the supervisor may
-	// close descriptors. This ensures that no descriptor is closed while the datapath uses it.
+	// close descriptors. So the supervisor never closes a descriptor that the datapath is using.
 	sockets sync.Mutex
 
 	diskTests datadir.Writer // runs the test writes of CheckDisk
@@ -132,7 +135,7 @@ type Node struct {
 	sharing        sharing
 	disagreement   disagreement
 	freshness      configFreshness
-	applied        *plan.Desired  // the desired state that was applied last; nil before the first
+	applied        *plan.Desired  // the desired state that was applied last; nil until the first reconciliation
 	probing        *config.Config // the configuration whose backends the monitor checks
 	datapath       datapathState
 	live           liveness
@@ -146,8 +149,8 @@ type Node struct {
 	routes         routes       // what was last passed to the Speaker
 	observed       observed
 	pinned         pinnedFlows
-	// upcoming is a configuration with new backend addresses that is about to be applied, or usually nil. The workers
-	// must receive the overrides for those addresses before they receive the configuration.
+	// upcoming is usually nil. It is set while a configuration with new backend addresses is about to be applied,
+	// because the workers must receive the overrides for those addresses before they receive the configuration.
 	upcoming     *config.Config
 	loadWarnings []string // problems found in data_dir at startup
 	disk         diskState
@@ -271,9 +274,8 @@ func cause(err error, c *config.Config) error {
 // Serving returns a channel that is closed once the first configuration serves.
 func (n *Node) Serving() <-chan struct{} { return n.serving }
 
-// Run applies the loaded configuration, then serves requests until ctx ends. Workers
-// continue to serve after that. It returns an error only if the first configuration cannot
-// be applied.
+// Run applies the loaded configuration, then serves requests until ctx ends. The workers keep serving after Run has
+// returned. Run returns an error only if the first configuration cannot be applied.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.events.close()
 	defer n.group.Wait()
@@ -340,8 +342,8 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 }
 
-// catchUp briefly waits for the other nodes' records. Otherwise the first workers could send requests to a backend that
-// was drained, or a canary that was rolled back, while this node was down.
+// catchUp briefly waits for the other nodes' records. While this node was down, a backend may have been drained or a
+// canary rolled back. Without the records, the first workers could still send requests there.
 func (n *Node) catchUp(ctx context.Context) {
 	if n.opts.CatchUp == nil {
 		return
@@ -356,8 +358,8 @@ func (n *Node) catchUp(ctx context.Context) {
 	n.publish(plan.Desired{})
 }
 
-// catchUpPurges executes the purges that this node missed while it was down, because its disk cache still holds those
-// responses.
+// catchUpPurges executes the purges that this node missed while it was down, because the node's disk cache still holds
+// the purged responses.
 func (n *Node) catchUpPurges(ctx context.Context, c *config.Config) {
 	if n.opts.CatchUp == nil || len(c.Cache.Disk) == 0 {
 		return
@@ -380,7 +382,7 @@ func (n *Node) wakeParts() {
 // request is a function that run executes.
 type request struct {
 	do   func()
-	done chan<- struct{} // closed once do has run and the snapshot shows its effect
+	done chan<- struct{} // closed once the function has run and the snapshot shows the effect
 }
 
 func (n *Node) clusterChanged() <-chan struct{} {
@@ -416,8 +418,8 @@ func (n *Node) tick() bool {
 	return changed || n.datapath.err != nil && !n.opts.Now().Before(n.datapath.retry)
 }
 
-// do executes f on the loop's goroutine, so f must not block. It returns once the snapshot shows the effect, so that a
-// client sees its own changes. Its only error is errStopping.
+// do executes f on the loop's goroutine, so f must not block. The call returns once the snapshot shows f's effect, so
+// that a client sees its own changes. The only possible error is errStopping.
 func (n *Node) do(f func()) error {
 	done := make(chan struct{})
 	select {
@@ -433,17 +435,16 @@ func (n *Node) do(f func()) error {
 // work.
 func (n *Node) doUnlessStopped(f func()) { _ = n.do(f) }
 
-// Turn returns after one iteration of the loop. A watchdog uses it to detect a hanging
-// loop.
+// Turn waits for one iteration of the loop. A watchdog calls Turn to detect a hanging loop.
 func (n *Node) Turn() error { return n.do(func() {}) }
 
-// Note records an event from the monitor, the cluster or the datapath, and makes the loop reconcile. It never blocks.
+// Note records an event from the monitor, the cluster or the datapath, and makes the loop reconcile. Note never blocks.
 func (n *Node) Note(e lb.Event) {
 	n.event(e)
 	n.Wake()
 }
 
-// Wake makes the loop reconcile. It never blocks.
+// Wake makes the loop reconcile. Wake never blocks.
 func (n *Node) Wake() { notify(n.noted) }
 
 // notify signals on a channel of capacity 1 without blocking.
@@ -454,8 +455,8 @@ func notify(c chan<- struct{}) {
 	}
 }
 
-// AwaitServing waits until the first configuration is applied. It fails once lbd is stopping, so that no new command
-// starts.
+// AwaitServing waits until the first configuration is applied. The call fails once lbd is stopping, so that no new
+// command starts.
 func (n *Node) AwaitServing(ctx context.Context) error {
 	select {
 	case <-n.serving:

@@ -7,26 +7,30 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Origin says where a node's configuration comes from, and how this program checks it. Startup, reloads and `lbd
-// validate` all read the configuration through an Origin, so none of them needs to know whether there is a file.
+// Origin says where a node's configuration comes from, and how this program checks the configuration. Startup, reloads
+// and `lbd validate` all read the configuration through an Origin, so none of them needs to know whether there is a
+// file.
 type Origin struct {
-	// File is the path of the configuration file. Relative names in the configuration refer to its directory.
+	// File is the path of the configuration file. Relative names in the configuration are resolved against this file's
+	// directory.
 	File string
-	// Compiled is the text of a configuration that is built into the program, or nil. If it is set, File serves only as
-	// its name. Edits and saved generations cannot replace a compiled configuration, because their text could refer to
-	// functions from another build.
+	// Compiled is the text of a configuration that is built into the program, or nil. If Compiled is set, File serves
+	// only as the configuration's name. Edits and saved generations cannot replace a compiled configuration, because
+	// their text could refer to functions from another build.
 	Compiled []byte
 
 	// Each check may be nil.
 	Filters   map[string]func(config.Node) error
 	CheckKeys func([]byte) error // checks the content of cluster.key_file
-	// Probe sends synthetic requests through the routes, and returns notes about any that end up in the wrong place.
+	// Probe sends synthetic requests through the routes, and returns notes about any requests that end up in the wrong
+	// place.
 	Probe func(c *config.Config, files map[string][]byte) (config.Errors, error)
 }
 
 // Read returns the text with included files inserted and environment variables expanded. All other code, including the
-// workers, uses this result, because each process may have a different environment. A problem with a variable or an
-// included file is returned as config.Errors, and the returned text still contains the other settings.
+// workers, uses this result instead of expanding the text again, because each process may have a different environment.
+// A problem with a variable or an included file is returned as config.Errors, and the returned text still contains the
+// other settings.
 func (o Origin) Read() ([]byte, error) { return o.readFor(datadir.OwnedFile) }
 
 // ReadMain is like Read, but neither includes files nor expands variables.
@@ -51,7 +55,7 @@ func (o Origin) readFor(owner datadir.Owner) ([]byte, error) {
 	return text, err
 }
 
-// Parse reads and checks the text. It returns as much of the text as it could read, also after an error.
+// Parse reads and checks the text. Even after an error, it returns as much of the text as could be read.
 func (o Origin) Parse() (c *config.Config, text []byte, err error) {
 	text, err = o.Read()
 	if err != nil {

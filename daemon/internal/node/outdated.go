@@ -10,25 +10,25 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// A node that lacks its cluster's current shared configuration takes no traffic, as long as another node serves that
-// configuration. A starting node accepts no connections and does not become ready (see holdVIPs). A node already in
-// service is withdrawn by package readiness.
+// A node that lacks its cluster's current shared configuration is outdated. It takes no traffic, as long as another
+// node serves that configuration. If the outdated node is starting, it accepts no connections and does not become ready
+// (see holdVIPs). If the outdated node is already in service, package readiness withdraws it.
 
 const (
 	holdTime  = 3 * time.Second // how long a starting node waits to learn whether it is outdated
-	storeTime = 7 * time.Second // extra wait for the store, if the node's peers can read it
+	storeTime = 7 * time.Second // extra wait for the store, if the node's peers can read the store
 	lagTime   = 5 * time.Second // how long a serving node may lag without an error, as after an adoption
 )
 
 // configFreshness records whether this node's configuration lags behind its cluster's. Owned by run.
 type configFreshness struct {
-	outdated  string    // why the node is outdated; empty if nothing suggests that it is
+	outdated  string    // why the node is outdated; empty if the node seems up to date
 	since     time.Time // when the node became outdated
 	holdUntil time.Time // zero unless the node is waiting before it becomes ready
 }
 
-// holdVIPs delays a starting node's readiness until it has the edits that it missed and its first health check results.
-// A node with adopted workers does not wait, because those already carry traffic.
+// holdVIPs delays a starting node's readiness until the node has received the edits that it missed, and its first
+// health check results. A node with adopted workers does not wait, because those workers already carry traffic.
 func (n *Node) holdVIPs() {
 	if n.opts.Cluster == nil || n.hasAdopted() {
 		return
@@ -83,8 +83,8 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	}
 }
 
-// whyOutdated returns why this node is outdated, or "". It relies on the store if that is reachable, and otherwise on
-// the peers' gossip records.
+// whyOutdated returns why this node is outdated, or "". The answer comes from the store if the store is reachable, and
+// otherwise from the peers' gossip records.
 func (n *Node) whyOutdated(peers map[string]ConfigStatus) string {
 	if d := n.sharing.Drift; d != nil {
 		return fmt.Sprintf("it cannot apply generation %s of the shared configuration", d.SharedGeneration)
@@ -102,7 +102,8 @@ func (n *Node) whyOutdated(peers map[string]ConfigStatus) string {
 	return ""
 }
 
-// lags reports whether own is older than other. Both must be related revisions that a store has ordered.
+// lags reports whether revision own is older than revision other. The result is false unless the two revisions are
+// related and a store has ordered them.
 func lags(own, other state.Revision) bool {
 	return !own.Generation.IsZero() && !other.Generation.IsZero() && !own.Unrelated(other) && own.Compare(other) < 0
 }

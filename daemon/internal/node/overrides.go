@@ -42,7 +42,7 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	if err != nil || a.DryRun {
 		return err
 	}
-	overrides.Backends = nil // package override saves them
+	overrides.Backends = nil // package override saves the backend overrides
 	saveErr := n.overrideWriter.Do(datadir.OverrideTimeout, func() error { return n.dataDir.WriteOverrides(overrides) })
 	if saveErr != nil && !errors.Is(saveErr, datadir.ErrHanging) {
 		return n.unsavedOverride(saveErr)
@@ -50,7 +50,7 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 	err = n.do(func() {
 		n.overrides = overrides
 		n.updateNodeDrain()
-		n.updateListenerDrains() // now, not at the next tick, or a new drain could inherit an earlier one's state
+		n.updateListenerDrains() // do not wait for the next tick, or a new drain could inherit an earlier drain's state
 		n.event(e)
 	})
 	if err == nil && saveErr != nil {
@@ -63,8 +63,8 @@ func (n *Node) saveOverrides(ctx context.Context, a api.ChangeOptions, next func
 // override within milliseconds.
 const overrideTimeout = 5 * time.Second
 
-// errOverrideUnconfirmed tells the client to repeat the command, which sets the same state again and waits for the new
-// workers.
+// errOverrideUnconfirmed tells the client to repeat the command. The repeated command sets the same state again and
+// waits for the new workers.
 var errOverrideUnconfirmed = fail(Restart, "repeat the command", "the override is saved, but lbd stopped before every worker had it")
 
 // awaitOverrides waits until the saved overrides are in force. After that, a single reading of the counters shows
@@ -87,8 +87,8 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 		"the override is saved, but after %s it is not in force in %s", overrideTimeout, words.SomeOf(lacking))
 }
 
-// awaitSteering waits until the fast path has applied the overrides, and returns false if ctx ends first. A
-// configuration change delays this while it opens and closes sockets.
+// awaitSteering waits until the fast path has applied the overrides, and returns false if ctx ends first. The fast path
+// is not updated while a configuration change opens and closes sockets, so such a change prolongs the wait.
 func (n *Node) awaitSteering(ctx context.Context) bool {
 	if n.opts.Datapath == nil {
 		return true
@@ -150,7 +150,7 @@ func (n *Node) MayLeave(name string, a api.ChangeOptions) error {
 	return checkMatch(a, n.snapshot.Load().Generation)
 }
 
-// Dismiss treats an unreachable node as if it had left, so that commands no longer report it.
+// Dismiss treats an unreachable node as having left, so that commands no longer report that node.
 func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
 	if !slices.Contains(n.Unreachable(), name) {
 		return fail(NotFound, "to remove a live node, run `lbctl node leave` on it", "there is no unreachable node %q", name)
@@ -162,8 +162,8 @@ func (n *Node) Dismiss(name string, a api.ChangeOptions) error {
 	return nil
 }
 
-// otherNode returns the error for a command aimed at another node, which tells the operator where to run it. Only a
-// node itself can change its weight.
+// otherNode returns the error for a command aimed at another node. The error tells the operator to run the command on
+// that node, because a node's weight can be changed only by the node itself.
 func (n *Node) otherNode(name, verb string) error {
 	if n.opts.Cluster != nil {
 		for _, p := range n.opts.Cluster.Peers() {
@@ -202,7 +202,7 @@ func (n *Node) DrainWorker(ctx context.Context, name string, drain bool, a api.C
 	})
 }
 
-// Upgrade replaces the workers with new ones that run binary. After an error the old workers keep serving.
+// Upgrade replaces the workers with new workers that run binary. After an error the old workers keep serving.
 func (n *Node) Upgrade(ctx context.Context, binary string, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(ctx context.Context) error {
 		self := n.booted.Node.Name
@@ -234,8 +234,8 @@ func (n *Node) changeWorkers(ctx context.Context, a api.ChangeOptions, change fu
 	return afterEffect(n.do(func() { n.datapath.force, n.awaitsWorkers = true, false }))
 }
 
-// AnnounceUpgrade takes the place of Upgrade for a compiled configuration. It only records the event, because the next
-// supervisor replaces the workers.
+// AnnounceUpgrade takes the place of Upgrade for a compiled configuration. AnnounceUpgrade only records the event,
+// because the next supervisor replaces the workers.
 func (n *Node) AnnounceUpgrade(ctx context.Context, a api.ChangeOptions) error {
 	return n.changeWorkers(ctx, a, func(context.Context) error {
 		n.event(lb.Event{Kind: "node.upgrade", Subject: n.booted.Node.Name, Detail: "by " + a.By})

@@ -15,13 +15,14 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// When a row moves to another node, its existing connections stay on this node until they end. The node periodically
-// lists these pinned flows. Package retention publishes them, and decides which old epochs can be forgotten. HTTP
-// clients are asked to reconnect between requests, so that their load follows the rows.
+// When a row moves to another node, the row's existing connections stay on this node until they end. This node
+// periodically lists these pinned flows, in a step called an examination. Package retention publishes the flows, and
+// decides which old epochs can be forgotten. HTTP clients are asked to reconnect between requests, so that their load
+// follows the rows.
 
 const (
 	examineEvery   = 5 * time.Second
-	rebalanceAfter = 7500 * time.Millisecond // delay, so that a row that soon returns forces no client to reconnect
+	rebalanceAfter = 7500 * time.Millisecond // delay, so that no client has to reconnect if its row soon moves back
 	movedAtOnce    = 8192                    // most connections that start draining after one examination
 )
 
@@ -40,7 +41,7 @@ type PinnedFlows struct {
 	Excess    int // over the publishing limit, so reachable only through earlier epochs
 }
 
-// observeFlows returns the pinned flows of all nodes, and whether some may be missing.
+// observeFlows returns the pinned flows of all nodes, and whether some flows may be missing.
 func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uint64, awaits bool) {
 	s, now := &n.pinned, n.opts.Now()
 	if s.ledger.Note(epochs, now) {
@@ -50,9 +51,9 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 	return s.ledger.Flows(), n.awaitsFlows(now)
 }
 
-// awaitsFlows reports whether some node's pinned flows may still be unknown. That is also so while a peer is cut off.
-// The peer's beacons may reach only this node, so this node must keep the others from resetting the peer's connections.
-// It does that by using a view that differs from theirs.
+// awaitsFlows reports whether some node's pinned flows may still be unknown. The result is also true while a peer is
+// cut off. That peer's beacons may reach only this node, so this node must keep the other nodes from resetting the
+// peer's connections. This node does so by using a view that differs from the other nodes' view.
 func (n *Node) awaitsFlows(now time.Time) bool {
 	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
 }
@@ -60,7 +61,7 @@ func (n *Node) awaitsFlows(now time.Time) bool {
 func (s *pinnedFlows) examineSoon() { s.due, s.next = true, time.Time{} }
 
 // tickPinnedFlows starts an examination if this node may have pinned flows, and forgets epochs that no connection
-// depends on. It reports whether the Steering has changed.
+// depends on. The result says whether the Steering has changed.
 func (n *Node) tickPinnedFlows() (changed bool) {
 	if n.opts.Cluster == nil {
 		return false
@@ -82,8 +83,9 @@ func (n *Node) tickPinnedFlows() (changed bool) {
 // steers reports whether this node sends and receives packets in tunnels.
 func (n *Node) steers() bool { return n.fastpath().Forwards() }
 
-// goneMembers returns a predicate that reports whether a member has lost its connections. That is so if it has left, or
-// if neither gossip nor heartbeats show it to be alive. Only members listed in probed are sent heartbeats.
+// goneMembers returns a predicate that reports whether a member has lost its connections. That is the case if the
+// member has left, or if neither gossip nor heartbeats show it to be alive. Only members listed in probed are sent
+// heartbeats.
 func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) func(steering.Member) bool {
 	states := map[string]api.PeerState{}
 	for _, p := range peers {
@@ -96,7 +98,7 @@ func goneMembers(peers []api.Peer, probed []steering.Epoch, dead []netip.Addr) f
 }
 
 // examine lists the pinned flows in a separate goroutine, and publishes them. Once a node drain exceeds drain.timeout,
-// it also ends the NAT flows, just as the workers close their connections.
+// examine also ends the NAT flows, just as the workers close their connections.
 func (n *Node) examine(epochs []steering.Epoch) {
 	s, began, steers, overdue := &n.pinned, n.opts.Now(), n.steers(), n.nodeDrain.overdue
 	s.examining, s.due = true, false
@@ -152,12 +154,12 @@ func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Pinn
 	}
 }
 
-// rebalance selects the connections to drain: those whose epoch is forgotten, or was replaced at least rebalanceAfter
-// ago. If there are more than movedAtOnce, it picks at random. Tunnels never drain, so with a fixed order they could
-// fill the list every time.
+// rebalance selects the connections to drain. A connection qualifies if its epoch is forgotten, or was replaced at
+// least rebalanceAfter ago. If more than movedAtOnce qualify, rebalance picks at random. A fixed order would not do,
+// because tunnels never drain, and so could fill the list every time.
 //
-// It also schedules the next examination no later than the moment when an epoch becomes rebalanceAfter or
-// retention.FreshFor old.
+// rebalance also schedules the next examination for no later than the moment when an epoch's age reaches rebalanceAfter
+// or retention.FreshFor.
 func (s *pinnedFlows) rebalance(epochs []steering.Epoch, found []steering.PinnedFlow, now time.Time) {
 	s.moved = nil
 	for _, f := range found {

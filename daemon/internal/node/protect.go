@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// If the BPF programs are not loaded, the workers enforce the protect section instead. They see only whole connections,
-// not individual segments.
+// If the BPF programs are not loaded, the workers enforce the protect section instead. The workers see only whole
+// connections, not individual segments.
 
 // protectProblems reports that protect.packets_per_second has no effect on TCP without the fast path.
 func protectProblems(s *Snapshot) []api.Problem {

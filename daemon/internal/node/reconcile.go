@@ -17,8 +17,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// reconcile compares the desired state with the applied one, applies the differences, and
-// publishes a snapshot. Called by run after every request and event.
+// reconcile compares the desired state with the applied state, applies the differences, and publishes a snapshot.
+// Called by run after every request and event.
 func (n *Node) reconcile() {
 	f := n.observeAll()
 	d := plan.Derive(f)
@@ -48,8 +48,8 @@ func (n *Node) observeAll() plan.Observed {
 	return f
 }
 
-// updateTargets sends the monitor the health check targets of a new configuration. It must run before health is sent to
-// the workers, because the monitor reports saved results only for its current targets.
+// updateTargets sends the monitor the health check targets of a new configuration. updateTargets must run before health
+// is sent to the workers, because the monitor reports saved results only for its current targets.
 func (n *Node) updateTargets() {
 	c := n.running.config
 	if n.opts.Monitor == nil || n.probing == c {
@@ -129,8 +129,8 @@ func (n *Node) observe() plan.Observed {
 // traffic, and hashed keys would move.
 const firstProbesTime = 250 * time.Millisecond
 
-// hasNewCheck reports whether p's check is new or changed compared with before, so that none of its backends has a
-// result yet. before may be nil.
+// hasNewCheck reports whether p's check is new or differs from the check in the configuration `before`, which may be
+// nil. If so, none of the pool's backends has a result yet.
 func hasNewCheck(p *config.Pool, before *config.Config) bool {
 	if p.Check == nil || before == nil {
 		return p.Check != nil
@@ -139,12 +139,13 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 	return old == nil || len(old.Backends) == 0 || !reflect.DeepEqual(old.Check, p.Check)
 }
 
-// withoutNewChecks deletes from up the pools that are still waiting for their first check results; see firstProbesTime.
+// withoutNewChecks takes the map `up` and deletes the pools that are still waiting for their first check results; see
+// firstProbesTime.
 func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
 	n.newChecks.expire(n.opts.Now())
 	for _, p := range n.running.config.Pools {
-		// Deleting the pool from up makes the backends that have passed look unchecked, and state.Select prefers a busy
-		// backend to unchecked ones. So a pool with a busy backend is not deleted.
+		// Deleting a pool from the map makes the backends that have passed look unchecked, and state.Select prefers a
+		// busy backend to unchecked backends. So a pool with a busy backend is not deleted.
 		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy }
 		if _, isNew := n.newChecks[p.Name]; isNew && up[p.Name].Len() < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
 			delete(up, p.Name)
@@ -153,8 +154,8 @@ func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.B
 	return up
 }
 
-// disputes returns the backends whose check fails only on this node. It returns none unless the configuration has L4
-// services.
+// disputes returns the backends whose check fails only on this node. The result is empty unless the configuration has
+// L4 services.
 func disputes(o Options, c *config.Config, health map[lb.BackendID]lb.Health) plan.Disputes {
 	if len(c.Services) == 0 {
 		return plan.Disputes{}
@@ -220,8 +221,8 @@ func (n *Node) informPeers(d plan.Desired, first bool) {
 	n.announce(d)
 }
 
-// steer applies s to the datapath. While the workers switch to an update, the supervisor may close sockets, so steer
-// then does nothing. The end of that change triggers another reconcile.
+// steer applies s to the datapath. steer does nothing while the workers switch to an update, because the supervisor may
+// close sockets at that time. The end of the switch triggers another reconcile.
 func (n *Node) steer(s steering.Steering) {
 	if n.opts.Datapath == nil {
 		n.datapath.force = false
@@ -257,7 +258,7 @@ func (n *Node) steer(s steering.Steering) {
 	}
 }
 
-// hasClosedSocket reports whether used contains a socket descriptor that is missing from open.
+// hasClosedSocket reports whether the list `used` contains a socket descriptor that is missing from the list `open`.
 func hasClosedSocket(used, open []steering.SteeredBind) bool {
 	isOpen := map[int]bool{}
 	for _, b := range open {

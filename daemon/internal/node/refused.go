@@ -9,15 +9,16 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// When a reload rejects an edit, the edit is still in the file, and an upgrade or a restart after a crash would pick it
-// up. data_dir therefore records the rejection until a later reload passes the review.
+// When a reload rejects an edit, the edit is still in the file, and would take effect at an upgrade or at a restart
+// after a crash. data_dir therefore records the rejection until a later reload passes the review.
 
-// editID returns the first line of the rejection record. It identifies the edit by digests of the old and the new text.
+// editID returns the first line of the rejection record. That line identifies the edit by digests of the old and the
+// new text.
 func editID(from, to []byte) []byte {
 	return fmt.Appendf(nil, "%x %x\n", sha256.Sum256(from), sha256.Sum256(to))
 }
 
-// saveVerdict records the harm for which a reload was rejected, or clears the record if there is none.
+// saveVerdict records the harm for which a reload was rejected. If there is no harm, the record is cleared.
 func (lc *Lifecycle) saveVerdict(now, then running, harm config.Errors) {
 	var record []byte
 	if len(harm) > 0 && !bytes.Equal(now.settings, then.settings) {

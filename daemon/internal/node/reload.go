@@ -18,8 +18,8 @@ import (
 // A reload is all or nothing: either the whole file takes effect, or nothing changes (docs/decisions/0088).
 
 // Reload reads the file again, for SIGHUP and `lbctl config reload`. If the result's Upgrade is set, the change needs
-// new processes and the file was only checked. The caller then starts a new supervisor, which calls State.ReloadedBy,
-// or State.Revoke if it fails.
+// new processes and the file was only checked. The caller then starts a new supervisor, which calls State.ReloadedBy.
+// If the new processes fail, State.Revoke restores the old settings.
 func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: reloadAction, ChangeOptions: a, entire: true, next: func(now running) (next source, err error) {
 		next = now.source
@@ -28,8 +28,8 @@ func (lc *Lifecycle) Reload(ctx context.Context, a api.ChangeOptions) (api.Chang
 	}})
 }
 
-// ReloadBeforeRestart applies the parts of the file that need no new supervisor. Like the restart that follows, it
-// skips the review and rejects only an edit that an earlier reload has rejected.
+// ReloadBeforeRestart applies the parts of the file that need no new supervisor. Like the restart that follows, this
+// reload skips the review, and rejects an edit only if an earlier reload has rejected the same edit.
 func (lc *Lifecycle) ReloadBeforeRestart(ctx context.Context, a api.ChangeOptions) error {
 	_, err := lc.changeHere(ctx,
 		edit{action: reloadAction, ChangeOptions: a, decided: true, next: func(now running) (next source, err error) {
@@ -74,7 +74,7 @@ func (r running) notInForce() []string {
 }
 
 // ignoredChanges returns the configuration paths at which the objects left in the file differ from the shared
-// configuration. It omits the values, because `lbd reload` writes to a log.
+// configuration. The values are omitted, because `lbd reload` writes to a log.
 func (r running) ignoredChanges(filters map[string]func(config.Node) error) (all []string, err error) {
 	if !r.fileHasObjects && !r.fileProtects {
 		return nil, nil
@@ -106,11 +106,11 @@ func changedKeys(all ...setting) (keys []string) {
 	return keys
 }
 
-// restartKeys returns the changed keys that need a full restart. A new supervisor uses these keys to find its
-// predecessor's state, and lbctl uses them to find the supervisor.
+// restartKeys returns the changed keys that need a full restart. They cannot change otherwise, because a new supervisor
+// uses these keys to find its predecessor's state, and lbctl uses them to find the supervisor.
 func restartKeys(booted, c *config.Config) []string {
 	if booted.Node.RunDir != c.Node.RunDir {
-		return []string{"node.run_dir"} // the default admin.socket changes with it, so name only the cause
+		return []string{"node.run_dir"} // the default admin.socket changes with run_dir, so name only run_dir
 	}
 	return changedKeys(setting{"fastpath.pins", booted.Fastpath.Pins, c.Fastpath.Pins},
 		setting{"admin.socket", booted.Admin.Socket, c.Admin.Socket})
@@ -133,7 +133,7 @@ func (lc *Lifecycle) upgradeKeys(c *config.Config) []string {
 	), lc.workers.Unapplied(c)...)
 }
 
-// checkUpgrade catches most of the errors that would make new processes fail, before lbd starts any.
+// checkUpgrade catches most of the errors that would make new processes fail, before lbd starts those processes.
 func (lc *Lifecycle) checkUpgrade(ctx context.Context, now, then running) error {
 	if _, err := lc.dataDir.Read(now.generation); err != nil {
 		return because(err, Unwritable, datadir.WriteHint,
@@ -160,7 +160,7 @@ func (s *State) Revoke(back Generation, why error) error {
 	return err
 }
 
-// reloadProblems reports that the configuration file is not fully in force, if so.
+// reloadProblems returns a problem if the configuration file is not fully in force.
 func (lc *Lifecycle) reloadProblems(now running, settled bool) []api.Problem {
 	file := now.file
 	switch r := lc.reload; {
@@ -192,15 +192,15 @@ func (lc *Lifecycle) failedReload(err error) Reload {
 	return r
 }
 
-// wholeFile is a draft that contains settings as well as objects, as text and parsed.
+// wholeFile is a draft that contains settings as well as objects. It holds both the text and the parsed form.
 type wholeFile struct {
 	text   []byte
 	config *config.Config
 }
 
 // splitOwnFile lets an operator apply a whole configuration file. If the draft's settings equal this node's running
-// settings or those in its file, splitOwnFile returns a draft with only the objects. Otherwise it returns the draft
-// unchanged and an empty wholeFile, so that the parser rejects the settings.
+// settings, or the settings in this node's file, splitOwnFile returns a draft with only the objects. Otherwise it
+// returns the draft unchanged and an empty wholeFile, so that the parser rejects the settings.
 func (lc *Lifecycle) splitOwnFile(d api.Draft) (objects api.Draft, whole wholeFile, err error) {
 	if len(config.Settings(d.Text)) == 0 {
 		return d, wholeFile{}, nil

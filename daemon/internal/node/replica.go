@@ -24,8 +24,8 @@ const verdictTime = 5 * time.Second
 
 var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 
-// ConfigStatus is what a node publishes about its configuration, for the other nodes to show in their status. While the
-// node can report its revision through the store, it leaves Runs, Document, Revision and Objects zero, so that edits
+// ConfigStatus is what a node publishes about its configuration, for the other nodes to show in their status. Runs,
+// Document, Revision and Objects stay zero as long as the node can report its revision through the store, so that edits
 // cause no gossip.
 type ConfigStatus struct {
 	Runs             Generation     `json:"runs,omitzero"`
@@ -35,11 +35,12 @@ type ConfigStatus struct {
 	Objects          string         `json:"objects,omitempty"` // digest of the objects' text
 	Drift            *api.Drift     `json:"drift,omitempty"`
 	Epoch            uint64         `json:"epoch,omitempty"`   // digest of the current epoch
-	Listens          bool           `json:"listens,omitempty"` // its file owns listeners or services
+	Listens          bool           `json:"listens,omitempty"` // the node's file owns listeners or services
 	Witness          bool           `json:"witness,omitempty"`
 	Store            string         `json:"store,omitempty"`    // result of storeKind; empty if the file owns the objects
 	Adoption         uint64         `json:"adoption,omitempty"` // Revision.Adoption of the running revision
-	// Newest is the node's revision. It is set only while a peer that cannot read the store runs an older one.
+	// Newest is the node's revision. The field is set only while a peer that cannot read the store runs an older
+	// revision.
 	Newest state.Revision    `json:"newest,omitzero"`
 	Parts  map[string]string `json:"parts,omitempty"` // see DiffersFrom
 
@@ -69,7 +70,7 @@ func (r running) isWitness() bool {
 	return r.owner == datadir.OwnedFile && r.fileHasObjects && len(c.Listeners)+len(c.Routes)+len(c.Pools)+len(c.Services) == 0
 }
 
-// share reads the replica's state, and publishes this node's ConfigStatus if it has changed. Called by run.
+// share reads the replica's state, and publishes any change in this node's ConfigStatus. Called by run.
 func (n *Node) share() {
 	if n.opts.Cluster == nil {
 		return
@@ -113,7 +114,7 @@ func (n *Node) share() {
 	s.published = status
 }
 
-// status returns s with the fields filled in that change with each edit.
+// status returns a copy of s, and fills in the fields that change with each edit.
 func (r running) status(s ConfigStatus) ConfigStatus {
 	s.Runs, s.Revision, s.Objects = r.name(), r.revision, r.objectsDigest
 	s.SharedGeneration = cmp.Or(r.revision.Generation, r.revision.Inherited)
@@ -179,7 +180,8 @@ func (n *Node) documentProblems(s *Snapshot) []api.Problem {
 	return all
 }
 
-// await polls results until it no longer asks to wait, and returns the last results. It gives up after verdictTime.
+// await calls the function `results` repeatedly until that function returns waits == false, or until verdictTime has
+// passed. await returns the results of the last call.
 func (n *Node) await(ctx context.Context, results func() (all []api.NodeResult, waits bool)) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, verdictTime)
 	defer cancel()

@@ -40,7 +40,8 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 	r.listed = cmp.Or(r.asWritten, r.listed)
 	var probed config.Errors
 	if o.Probe != nil {
-		probed, _ = o.Probe(r.listed, r.contents) // the parser and ReadFiles already report errors, with their positions
+		// Ignore the error, because the parser and ReadFiles already report errors, with positions.
+		probed, _ = o.Probe(r.listed, r.contents)
 	}
 	all := slices.Concat(r.invalidCertificates(at), r.blankLists(), probed, r.listed.Notes())
 	for _, h := range r.uncertified[:min(len(r.uncertified), words.MaxNamed)] {
@@ -79,7 +80,7 @@ func (lc *Lifecycle) review(ctx context.Context, now, then running, e edit, done
 		return nil
 	}
 	hint := forceHint
-	if e.action == reloadAction { // SIGHUP cannot carry --force, so name the command that can
+	if e.action == reloadAction { // SIGHUP cannot carry --force, so name the command that accepts the flag
 		hint = "run `lbctl config reload --force` if that is intended"
 		if names := lc.heldBackFiles(then); names != nil {
 			hint += ", which also applies the rejected content of " + someFiles(names)
@@ -96,15 +97,15 @@ func (lc *Lifecycle) heldBackFiles(r running) []string {
 	return differing(r.contents, lc.readFiles(r, r, nil).contents)
 }
 
-// fileNote returns a note about a whole file that does not need --force.
+// fileNote returns a note about a whole file. The note does not make --force necessary.
 func fileNote(file, hint, message string) *config.Error {
 	note := config.FatalNote(file, hint, "%s", message)
 	note.Fatal = false
 	return note
 }
 
-// without removes from notes those that are also in existing. A fault that is already there must block neither other
-// edits nor its own repair.
+// without returns the notes that are not also in existing. These are left out because a fault that is already there
+// must block neither other edits nor its own repair.
 func without(notes, existing config.Errors) config.Errors {
 	known := map[string]bool{}
 	for _, n := range existing {
@@ -113,7 +114,8 @@ func without(notes, existing config.Errors) config.Errors {
 	return slices.DeleteFunc(notes, func(n *config.Error) bool { return known[n.Message] })
 }
 
-// harmfulFiles returns the files on disk whose new contents would do harm, mapped to the reason.
+// harmfulFiles returns the files on disk whose new contents would do harm. The result maps each file's name to the
+// reason.
 func harmfulFiles(now, then running, at time.Time) map[string]string {
 	all := map[string]string{}
 	invalid := without(then.invalidCertificates(at), now.invalidCertificates(at))
@@ -156,8 +158,8 @@ func emptiedLists(now, then running) (all config.Errors) {
 }
 
 // undoneRenewals returns a fatal note for each certificate or revocation list that the edit would replace with an older
-// version. For example, a deploy may send its stale copy of a certificate that has since been renewed. It compares the
-// dates inside the files.
+// version. For example, a deploy may send its stale copy of a certificate that has since been renewed. The dates inside
+// the files decide which version is older.
 func undoneRenewals(now, then running) (all config.Errors) {
 	if now.shared == then.shared {
 		return nil
@@ -187,7 +189,7 @@ func (lc *Lifecycle) emptiedPools(now, then running, e edit) (all config.Errors)
 	before := newPoolView(now.config, s)
 	s.Health = maps.Clone(s.Health)
 	after := newPoolView(then.config, s)
-	// Ignore the results of a changed check, which the edit may be fixing.
+	// Ignore the results of a changed check, because the edit may be fixing that check.
 	maps.DeleteFunc(s.Health, func(id lb.BackendID, _ lb.Health) bool {
 		a, b := before.pools[id.Pool], after.pools[id.Pool]
 		return a != b && a != nil && b != nil && !config.Equal(a.Check, b.Check)
@@ -232,7 +234,8 @@ func (v poolView) serves(name string) bool {
 	return false
 }
 
-// lostPools returns the pools whose traffic had a usable backend before the change, and has none after it.
+// lostPools returns the pools whose traffic had a usable backend before the change, and has no usable backend
+// afterwards.
 func lostPools(before, after poolView) (names []string) {
 	for pools := range after.config.Destinations {
 		if i := slices.IndexFunc(pools, before.serves); i >= 0 && !slices.ContainsFunc(pools, after.serves) {

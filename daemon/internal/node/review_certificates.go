@@ -16,8 +16,8 @@ import (
 const (
 	// clockSkew is how far in the future a certificate's validity may start, since this node's clock may be slow.
 	clockSkew = time.Hour
-	// lastMinutes is the period before a certificate's expiry in which lbd accepts a renewal that drops one of its
-	// names. Rejecting the renewal so late would soon make all the names fail.
+	// lastMinutes is the period before a certificate's expiry in which lbd accepts a renewal even if the renewal drops
+	// a host name. If lbd rejected the renewal so late, all the certificate's names would soon fail.
 	lastMinutes = 10 * time.Minute
 )
 
@@ -162,7 +162,7 @@ func uncertifiedProblems(r running) []api.Problem {
 }
 
 // lostHosts finds hosts that are still routed after a change but have lost their certificate. It returns a fatal note
-// for each certificate file that used to cover them.
+// for each certificate file that used to cover such hosts.
 func lostHosts(now, then running, at time.Time) (all config.Errors) {
 	lost := lostNames(now, then, at.Add(lastMinutes), coverage.routedNames)
 	for _, file := range slices.Sorted(maps.Keys(lost)) {
@@ -173,7 +173,7 @@ func lostHosts(now, then running, at time.Time) (all config.Errors) {
 	return all
 }
 
-// lostImpliedHosts is like lostHosts, but for names that only a catch-all route serves. Its notes are not fatal,
+// lostImpliedHosts is like lostHosts, but for names that only a catch-all route serves. The notes are not fatal,
 // because lbd cannot know whether clients still use these names, and a renewal that drops an unused name must succeed.
 func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 	lost := lostNames(now, then, at, coverage.impliedNames)
@@ -185,8 +185,8 @@ func lostImpliedHosts(now, then running, at time.Time) (all config.Errors) {
 }
 
 // lostNames returns the names that lose their certificate when the configuration changes from `now` to `then`. The
-// function among selects the names to consider. The result is sorted, and grouped by the file that currently covers the
-// names.
+// function `among` selects the names to consider. The result is sorted, and grouped by the file that currently covers
+// the names.
 func lostNames(now, then running, validAt time.Time, among func(coverage, *config.Config, coverage) map[string]bool) map[string][]string {
 	before := now.coverages(validAt)
 	lost := map[string][]string{}
@@ -227,8 +227,8 @@ func (c coverage) impliedNames(in *config.Config, before coverage) map[string]bo
 	return all
 }
 
-// routedNames returns the names for which a listener has routes or pools. A wildcard route also counts for the
-// previously certified names below it. For example, *.shop.example includes www.shop.example.
+// routedNames returns the names for which a listener has routes or pools. A wildcard route also counts as a route for
+// each previously certified name that the wildcard matches. For example, *.shop.example includes www.shop.example.
 func (c coverage) routedNames(in *config.Config, before coverage) map[string]bool {
 	all := map[string]bool{}
 	for name := range c.listener.ServerNames {

@@ -19,12 +19,14 @@ func lostRoutes(before, after *config.Config) config.Errors {
 	return nil
 }
 
-// deadEnds returns the pools without a usable backend to which an edit moves traffic that has a usable backend now. A
-// new route may start with an empty pool. listed is the new configuration without discovered backends.
+// deadEnds finds traffic that has a usable backend now, but that an edit would move to a pool without a usable backend.
+// It returns those pools. A new route is allowed to start with an empty pool. listed is the new configuration without
+// discovered backends.
 func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 	dead := map[string]bool{}
 	for pools := range after.config.Destinations {
-		if slices.ContainsFunc(pools, after.serves) || slices.ContainsFunc(pools, before.serves) { // lostPools reports the latter
+		// LostPools reports pools that served before.
+		if slices.ContainsFunc(pools, after.serves) || slices.ContainsFunc(pools, before.serves) {
 			continue
 		}
 		for _, name := range pools {

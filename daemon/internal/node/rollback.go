@@ -17,10 +17,10 @@ import (
 // noEarlierText is the hint for a rollback when only files have changed.
 const noEarlierText = "a rollback keeps the current certificates and lists, and `lbctl config put` replaces them; " + historyHint
 
-// Rollback creates a new generation with the text of generation to. If to is "", it uses the text from before the last
-// edit. It keeps the current files, because an operator who undoes a route change does not mean to undo a certificate
-// renewal or a revocation. It also ends a pending confirmation, because the request proves that operators can still
-// reach the node.
+// Rollback creates a new generation with the text of the generation named by `to`. If `to` is "", the text from before
+// the last edit is used. A rollback keeps the current files, because an operator who undoes a route change does not
+// mean to undo a certificate renewal or a revocation. A rollback also ends a pending confirmation, because the request
+// proves that operators can still reach the node.
 func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOptions) (api.ChangeResult, error) {
 	if err := lc.origin.checkEditable(); err != nil {
 		return api.ChangeResult{}, err
@@ -57,8 +57,9 @@ func (lc *Lifecycle) Rollback(ctx context.Context, to string, a api.ChangeOption
 		}})
 }
 
-// withEarlierText returns the running source with the text of an earlier generation. If that text names files that are
-// no longer in use, each is restored with its most recent content. history yields the earlier file sets, newest first.
+// withEarlierText returns a copy of the running source whose text is replaced by an earlier generation's text. If that
+// text names files that are no longer in use, each such file is restored with its most recent content. history yields
+// the earlier file sets, newest first.
 func (lc *Lifecycle) withEarlierText(now running, text []byte, of Generation, history iter.Seq[*sharedfiles.Set]) source {
 	next := now.withDraft(api.Draft{Text: text, Name: "generation " + of.String()})
 	c, err := next.parse(lc.origin.Filters, now.listed)
@@ -76,7 +77,7 @@ func (lc *Lifecycle) withEarlierText(now running, text []byte, of Generation, hi
 	for set := range history {
 		for name, f := range set.Files() {
 			if !isKnown(name) {
-				next.sent[name] = f // sealFiles drops those that the text does not name
+				next.sent[name] = f // sealFiles drops the files that the text does not name
 			}
 		}
 		missing = slices.DeleteFunc(missing, isKnown)
@@ -87,8 +88,8 @@ func (lc *Lifecycle) withEarlierText(now running, text []byte, of Generation, hi
 	return next
 }
 
-// savedSets yields the shared file sets of the generations in data_dir, newest first. It stops at the first unreadable
-// set, because older ones may have outdated contents.
+// savedSets yields the shared file sets of the generations in data_dir, newest first. The iteration stops at the first
+// unreadable set, because older sets may have outdated contents.
 func (lc *Lifecycle) savedSets(yield func(*sharedfiles.Set) bool) {
 	for _, g := range slices.Backward(lc.dataDir.List()) {
 		r, err := lc.dataDir.Read(g)
@@ -101,8 +102,8 @@ func (lc *Lifecycle) savedSets(yield func(*sharedfiles.Set) bool) {
 	}
 }
 
-// abandon reverts an unconfirmed change, including its files. It needs no store, because the cluster never received the
-// change.
+// abandon reverts an unconfirmed change, including its files. No store is needed, because the cluster never received
+// the change.
 func (lc *Lifecycle) abandon(ctx context.Context, back Generation, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: "rollback to " + back.String(), ChangeOptions: a, endsTrial: true, decided: true,
 		next: func(now running) (source, error) {
@@ -157,8 +158,8 @@ func (lc *Lifecycle) rollbackShared(ctx context.Context, to string, a api.Change
 		}})
 }
 
-// previous returns the newest earlier generation whose objects differ from the running ones. It skips generations that
-// changed only settings or files, because a rollback restores only objects.
+// previous returns the newest earlier generation whose objects differ from the running objects. Generations that
+// changed only settings or files are skipped, because a rollback restores only objects.
 func (lc *Lifecycle) previous(now running) (Generation, error) {
 	for _, g := range slices.Backward(lc.dataDir.List()) {
 		if g.Compare(now.generation) >= 0 {
@@ -172,8 +173,8 @@ func (lc *Lifecycle) previous(now running) (Generation, error) {
 	return Generation{}, fail(NotFound, noEarlierText, "no generation before %s had different objects", now.generation)
 }
 
-// fullyNamed parses the full name of a generation, such as 42@edge-1. It rejects the number
-// alone, because other nodes of a cluster create generations with the same number.
+// fullyNamed parses the full name of a generation, such as 42@edge-1. A number alone is rejected, because other nodes
+// of a cluster create generations with the same number.
 func (lc *Lifecycle) fullyNamed(text string) (Generation, error) {
 	g, err := lc.named(text)
 	if err == nil && g.String() == text {

@@ -18,8 +18,8 @@ type routes struct {
 }
 
 // announceRoutes passes changed routes to the BGP speaker. After lbd restarts, the routers may still hold the previous
-// process's routes. A starting node therefore briefly waits for its workers, instead of withdrawing those routes
-// because it is not ready yet.
+// process's routes. The starting node is not ready yet, and so would withdraw those routes. To avoid that,
+// announceRoutes briefly waits for the workers.
 func (n *Node) announceRoutes(d plan.Desired) {
 	r := &n.routes
 	if n.opts.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {

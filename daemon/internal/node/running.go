@@ -17,10 +17,10 @@ type running struct {
 	listed      *config.Config               // without discovered backends
 	config      *config.Config               // with discovered backends
 	found       []byte                       // the discovered backends, as JSON for the workers
-	contents    map[string][]byte            // the contents of the files that it names, by name
+	contents    map[string][]byte            // the contents of the files that the configuration names, by name
 	blocked     netlist.Union                // the networks in the files of protect.block
 	known       map[string]*knownFile        // data derived from each file, by name
-	stamps      map[string]stamp             // each file's stamp when its contents were read
+	stamps      map[string]stamp             // each file's stamp at the time the file was read
 	onDisk      []string                     // result of filesOnDisk
 	parts       map[string]string            // result of ownParts
 	digests     map[string][sha256.Size]byte // listed.Digests(), cached for ownParts
@@ -33,8 +33,8 @@ type running struct {
 	trial       *api.Trial // nil unless a confirmation is pending
 }
 
-// name returns the generation that operators see. In a cluster with a store, this is the revision's generation, which
-// is the same on all nodes. The generation field is then used only for the workers and data_dir.
+// name returns the generation that operators see. In a cluster with a store, operators see the revision's generation,
+// which is the same on all nodes. The field r.generation is then used only for the workers and data_dir.
 func (r running) name() Generation {
 	switch g := r.revision.Generation; {
 	case g.IsZero():
@@ -48,7 +48,8 @@ func (r running) name() Generation {
 	}
 }
 
-// shownTrial returns the trial as operators see it. Its Back generation is named in the same way as by running.name.
+// shownTrial returns the trial as operators see it. The Back generation in the result is named in the same way as by
+// running.name.
 func (r running) shownTrial() *api.Trial {
 	if r.trial == nil || r.revision.Generation.IsZero() {
 		return r.trial

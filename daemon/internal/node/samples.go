@@ -9,8 +9,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Samples returns all metrics of this node: those of the workers, the datapath and the node
-// itself.
+// Samples returns all metrics from the workers, the datapath and the node itself.
 func (n *Node) Samples() []stats.Sample {
 	s := n.Snapshot()
 	workers := n.Stats()
@@ -102,8 +101,8 @@ func backendSamples(s *Snapshot, reports []api.HealthReport) []stats.Sample {
 // maxLoadSamples limits how many backends get request metrics. Each backend adds about 25 series.
 const maxLoadSamples = 500
 
-// loadSamples returns request metrics for the backends that workers use. If there are more than maxLoadSamples, it
-// keeps those with the most failures, and then those with the most requests.
+// loadSamples returns request metrics for the backends that workers use. If there are more than maxLoadSamples
+// backends, it keeps the backends with the most failures, and then the backends with the most requests.
 func loadSamples(loads []stats.BackendLoad) (all []stats.Sample) {
 	loads = slices.DeleteFunc(slices.Clone(loads), func(l stats.BackendLoad) bool { return l.Workers == 0 })
 	slices.SortStableFunc(loads, func(a, b stats.BackendLoad) int {
@@ -158,8 +157,8 @@ func clusterSamples(s *Snapshot) []stats.Sample {
 	return all
 }
 
-// modeSamples returns metrics about the fast path: its mode (1 for the current one, 0 for the others), its VIPs and
-// slots, and the node's weight.
+// modeSamples returns metrics for the fast path's mode, VIPs and slots, and for the node's weight. The mode gauge is 1
+// for the current mode and 0 for the other modes.
 func modeSamples(s *Snapshot) []stats.Sample {
 	var all []stats.Sample
 	for _, mode := range []string{"native", "generic", "sk_lookup", "off"} {

@@ -14,11 +14,11 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// revisionTime is the base timeout for the other nodes to apply an edit. Four times the edit's duration on this node is
-// added to it.
+// revisionTime is the base timeout for the other nodes to apply an edit. The full timeout is revisionTime plus four
+// times as long as the edit took on this node.
 const revisionTime = 20 * time.Second
 
-// changeShared executes an edit of the cluster's shared configuration, and waits for its result on all nodes.
+// changeShared executes an edit of the cluster's shared configuration, and waits for the result from every node.
 func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeResult, err error) {
 	if err := lc.host.AwaitServing(ctx); err != nil {
 		return done, lc.storeError(err)
@@ -36,9 +36,9 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	result, err := lc.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
 		// The edit's result includes the head revision, so the workers usually need not build the head revision first.
-		// A trial is the exception, because it may have to revert to that revision.
+		// A trial is the exception, because the node may have to revert to the head revision.
 		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
-			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may be the fix for it
+			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may fix its cause
 		}
 		done, err = lc.attempt(ctx, e, a)
 		took = time.Since(began)
@@ -65,8 +65,8 @@ func onWitness(k Kind) error {
 	return fail(k, "use a node that serves traffic", "this node is a witness, because its file has `listeners: {}`")
 }
 
-// attempt applies an edit to the newest revision, has the workers build the result, and commits it. An edit with
-// --confirm is not committed yet: it takes the store's lock, and runs only on this node.
+// attempt applies an edit to the newest revision, has the workers build the result, and commits the result. An edit
+// with --confirm is not committed yet. Such an edit takes the store's lock, and runs only on this node.
 func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attempt) (api.ChangeResult, error) {
 	if err := lc.changes.acquire(ctx); err != nil {
 		return api.ChangeResult{}, err
@@ -112,8 +112,8 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 	return done, err
 }
 
-// baseOf returns the configuration to which an edit is applied. This is the running one, unless the node has not
-// applied the store's head revision yet or is adopting it.
+// baseOf returns the configuration to which an edit is applied. That is normally the running configuration. The
+// exception is a node that has not applied the store's head revision yet, or is adopting that revision.
 func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head sharedconfig.Document) (base running, err error) {
 	base = now
 	if !now.local().Needs(head) {
@@ -142,8 +142,8 @@ func (lc *Lifecycle) baseOf(ctx context.Context, e edit, now running, head share
 	return base, nil
 }
 
-// baseAt returns the running configuration with the head revision as its source. If that revision's files are lost, it
-// succeeds only for an edit that replaces them.
+// baseAt returns a copy of the running configuration whose source is replaced by the head revision. If that revision's
+// files are lost, baseAt fails unless the edit replaces those files.
 func (lc *Lifecycle) baseAt(ctx context.Context, e edit, now running, head sharedconfig.Document) (running, error) {
 	files, err := lc.replica.Files(ctx, head.Entry)
 	if e.replaces && (errors.Is(err, sharedfiles.ErrKey) || errors.Is(err, sharedconfig.ErrNotKept)) {
@@ -153,15 +153,15 @@ func (lc *Lifecycle) baseAt(ctx context.Context, e edit, now running, head share
 	return now, err
 }
 
-// abandoned reports whether all nodes have released the shared configuration and gone back to their own files, which
-// are therefore newer.
+// abandoned reports whether all nodes have released the shared configuration and gone back to their own files. Those
+// files are then newer than the shared configuration.
 func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconfig.Document) bool {
 	if now.released == 0 || lc.peerHoldsSharedConfig() {
 		return false
 	}
 	reports, err := lc.replica.Reports(ctx) // includes stopped nodes
 	for name, r := range reports {
-		gone := r.Removed && now.released == head.Generation.Counter // a removed node still counts if it ran edits that this node never did
+		gone := r.Removed && now.released == head.Generation.Counter // a removed node still counts if it ran edits that this node never ran
 		if name != lc.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
 		}
@@ -169,16 +169,16 @@ func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconf
 	return err == nil
 }
 
-// NoteRemoval records that an operator has removed a node from the cluster, so that it no longer counts as using the
-// shared configuration. An empty name means this node.
+// NoteRemoval records that an operator has removed a node from the cluster, so that the removed node no longer counts
+// as using the shared configuration. An empty name means this node.
 func (lc *Lifecycle) NoteRemoval(ctx context.Context, name string) {
 	if lc.replica != nil {
 		lc.replica.Remove(ctx, cmp.Or(name, lc.booted.Node.Name))
 	}
 }
 
-// at returns the source with the objects of a revision. If files is nil, for example because they cannot be decrypted, the
-// source keeps the contents that it already has.
+// at returns a copy of s whose objects are replaced by the objects of revision d. If files is nil, for example because
+// the files cannot be decrypted, the copy keeps the file contents of s.
 func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 	if files == nil {
 		s = s.withSent(nil)
@@ -189,7 +189,7 @@ func (s source) at(d sharedconfig.Document, files *sharedfiles.Set) source {
 	return s
 }
 
-// applyRevision switches to a revision from the store, unless the node already runs it or a newer one.
+// applyRevision switches to a revision from the store, unless the node already runs that revision or a newer one.
 func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document) error {
 	if !lc.current().local().Needs(d) {
 		return nil
@@ -212,8 +212,8 @@ func (lc *Lifecycle) applyRevision(ctx context.Context, d sharedconfig.Document)
 	return errors.New(rejection(err))
 }
 
-// joinSharedConfig switches the node from the objects in its file to the cluster's shared configuration. It does
-// nothing unless the node is meant to follow the shared configuration.
+// joinSharedConfig switches the node from the objects in its file to the cluster's shared configuration. Nothing
+// happens unless the node is meant to follow the shared configuration.
 func (lc *Lifecycle) joinSharedConfig(ctx context.Context) error {
 	if lc.isAlone() || lc.current().owner != datadir.OwnedFile {
 		return nil
@@ -223,8 +223,8 @@ func (lc *Lifecycle) joinSharedConfig(ctx context.Context) error {
 	return lc.storeError(err)
 }
 
-// awaitRevision waits for all nodes to apply r, and returns their results. took is how long this node needed, which
-// scales the timeout.
+// awaitRevision waits for all nodes to apply r, and returns their results. took is how long this node needed. The
+// timeout grows with that time.
 func (lc *Lifecycle) awaitRevision(ctx context.Context, r state.Revision, took time.Duration) []api.NodeResult {
 	ctx, cancel := context.WithTimeout(ctx, revisionTime+4*took)
 	defer cancel()

@@ -17,12 +17,12 @@ import (
 	"github.com/cirque-lb/lb/internal/words"
 )
 
-// A shared configuration includes the contents of the files that it names (config.SharedFiles). They come from the
-// client that makes an edit, or from the node whose file is adopted. If a file is not included, each node reads it from
-// its own disk.
+// A shared configuration includes the contents of the files that it names (config.SharedFiles). The contents come from
+// the client that makes an edit, or from the node whose configuration file is adopted. If a file is not included, each
+// node reads that file from its own disk.
 
-// errNotSent rejects a file that the client named but did not send. Otherwise a client could use files that only lbd is
-// allowed to read.
+// errNotSent rejects a file that the client named but did not send. If lbd read such a file from disk instead, a client
+// could use files that only lbd is allowed to read.
 var errNotSent = errors.New("lbctl could not find or read this file, and the shared configuration has no copy of it")
 
 // PutFiles replaces the contents of files that the shared configuration names.
@@ -67,7 +67,7 @@ func commandWith(command string, files map[string]api.File) string {
 	return b.String()
 }
 
-// NamedFiles returns the files that a client should send along with a draft. It returns none for an invalid draft,
+// NamedFiles returns the files that a client should send along with a draft. The result is empty for an invalid draft,
 // since the edit itself will report the error.
 func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
 	now := lc.current()
@@ -83,7 +83,8 @@ func (lc *Lifecycle) NamedFiles(d api.Draft) api.NamedFiles {
 	return named
 }
 
-// withSent returns s with files recorded as replacements for its shared files. Unchanged files are left out.
+// withSent returns a copy of s that records the given files as replacements for the shared files. Unchanged files are
+// left out.
 func (s source) withSent(files map[string]api.File) source {
 	s.sent = map[string]api.File{}
 	for name, f := range files {
@@ -94,7 +95,8 @@ func (s source) withSent(files map[string]api.File) source {
 	return s
 }
 
-// sharedFile looks up a file among those sent with the edit, and then among the shared files. It never reads the disk.
+// sharedFile looks up a file among the files sent with the edit, and then among the shared files. The disk is never
+// read.
 func (s source) sharedFile(name string) (api.File, bool) {
 	if f, ok := s.sent[name]; ok {
 		return f, true
@@ -103,8 +105,8 @@ func (s source) sharedFile(name string) (api.File, bool) {
 	return f, ok
 }
 
-// shareable returns the file contents to include in an adoption or a backup. It returns nil if they exceed
-// api.MaxSharedBytes, and each node then needs its own copies.
+// shareable returns the file contents to include in an adoption or a backup. If the contents exceed api.MaxSharedBytes,
+// the result is nil, and each node then needs its own copies.
 func (r running) shareable() map[string]api.File {
 	all, total := map[string]api.File{}, 0
 	for name := range r.listed.SharedFiles(r.contents) {
@@ -119,8 +121,8 @@ func (r running) shareable() map[string]api.File {
 	return all
 }
 
-// sealFiles merges the files sent with an edit into r.shared, and drops any that the configuration does not name. It
-// keeps the existing set if nothing changes.
+// sealFiles merges the files sent with an edit into r.shared, and drops any files that the configuration does not name.
+// If nothing changes, r keeps the existing set.
 func (r *running) sealFiles() error {
 	if r.sent == nil {
 		return nil
@@ -143,8 +145,8 @@ func (r *running) sealFiles() error {
 	return nil
 }
 
-// filesOnDisk returns the files that the shared configuration names but does not include, which each node reads from
-// its own disk.
+// filesOnDisk returns the files that the shared configuration names but does not include. Each node reads these files
+// from its own disk.
 func (r running) filesOnDisk() (names []string) {
 	if r.owner != datadir.OwnedShared {
 		return nil
@@ -158,12 +160,12 @@ func (r running) filesOnDisk() (names []string) {
 	return slices.Compact(names)
 }
 
-// fileDifferences lists the files whose contents change. It never shows the contents.
+// fileDifferences lists the files whose contents change, without ever showing the contents.
 func fileDifferences(old, then running) (all []api.Difference) {
 	if old.filesDigest == then.filesDigest {
 		return nil
 	}
-	// Add the lists, since those under trusted are not shared files.
+	// Add the network lists, since the lists in the section `trusted` are not shared files.
 	names := slices.AppendSeq(then.listed.Lists(), then.listed.SharedFiles(then.contents))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
@@ -177,7 +179,7 @@ func fileDifferences(old, then running) (all []api.Difference) {
 }
 
 // droppedNames describes the names that a replacement certificate no longer covers, or returns "". With a catch-all
-// route, only the operator knows whether they matter.
+// route, only the operator knows whether those names matter.
 func droppedNames(old, then *knownFile) string {
 	if old == nil || then == nil || old.leaf == nil || then.leaf == nil {
 		return ""
@@ -209,7 +211,7 @@ func savedFiles(dir datadir.Dir, r datadir.Record) (*sharedfiles.Set, error) {
 	return set, nil
 }
 
-// KeysChanged updates the store after the cluster keys have changed. It takes at most 5 s.
+// KeysChanged updates the store after the cluster keys have changed. The call takes at most 5 s.
 func (lc *Lifecycle) KeysChanged(ctx context.Context) {
 	if lc.replica != nil {
 		lc.replica.KeysChanged(ctx)
@@ -224,8 +226,8 @@ func sharedFileNotes(s *Snapshot) []string {
 	return nil
 }
 
-// rejection formats the reason why this node cannot apply a configuration, for display on other nodes. It names any
-// unreadable files.
+// rejection formats the reason why this node cannot apply a configuration, for display on other nodes. The text names
+// any unreadable files.
 func rejection(err error) string {
 	text, _, _ := strings.Cut(api.Public(err), " The running configuration")
 	es, _ := errors.AsType[config.Errors](err)

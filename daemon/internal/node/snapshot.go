@@ -53,10 +53,10 @@ type Snapshot struct {
 	Reach            []steering.Reach // sorted by VIP address
 	SharedGeneration Generation       // the edit that produced the shared configuration; zero if the file owns the objects
 	Drift            *api.Drift       // set if this node cannot apply the cluster's shared configuration
-	// Outdated says why the node must take no traffic while another node serves the newer shared configuration. It is
-	// normally empty.
+	// Outdated says why this node must take no traffic while another node serves the newer shared configuration. The
+	// field is normally empty.
 	Outdated           string
-	AwaitsSharedConfig bool // not ready yet since startup, because it may lack the shared configuration
+	AwaitsSharedConfig bool // the node has not become ready since startup, because it may lack the shared configuration
 	ConfigStatuses     map[string]ConfigStatus
 	Epochs             []steering.Epoch
 	Peers              []api.Peer
@@ -64,7 +64,7 @@ type Snapshot struct {
 	Clustered          bool
 	Fastpath           Fastpath
 
-	Problems []api.Problem // problems that an operator can fix, except those of backends
+	Problems []api.Problem // problems that an operator can fix, except backend problems
 	Notes    []string      // chosen modes, and limitations of this host
 }
 
@@ -210,8 +210,8 @@ func clusterProblems(s *Snapshot) []api.Problem {
 	return all
 }
 
-// otherSeeds returns the addresses in cluster.join that do not belong to this node, because
-// every node may have the same list.
+// otherSeeds returns the addresses in cluster.join that do not belong to this node. The list may include this node,
+// because every node may have the same list.
 func otherSeeds(c *config.ClusterSettings) []string {
 	if c == nil {
 		return nil
@@ -219,7 +219,7 @@ func otherSeeds(c *config.ClusterSettings) []string {
 	return slices.DeleteFunc(slices.Clone(c.Join), func(s string) bool { return s == c.Bind.String() })
 }
 
-// fastpathNotes truncates the fast path's notes, since there may be one for every peer and backend.
+// fastpathNotes truncates the list of the fast path's notes, since there may be a note for every peer and backend.
 func fastpathNotes(f Fastpath) []string {
 	const most = 5
 	if len(f.Notes) <= most {

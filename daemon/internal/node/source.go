@@ -29,21 +29,21 @@ type source struct {
 	file     string           // path of the configuration file
 	settings []byte           // the file's complete text
 	objects  []byte           // text of the shared configuration; nil if the file owns the objects
-	edited   string           // what error messages call that text
+	edited   string           // what error messages call the shared configuration's text
 	revision state.Revision   // the shared configuration's revision
 	released uint64           // counter of the revision at which the file took the objects back
 	shared   *sharedfiles.Set // the shared configuration's files
 
 	// An edit sets the following fields, and preview consumes them.
 	sent map[string]api.File // replacements for files in shared; nil leaves the set unchanged
-	// asWritten is the whole file from which the objects were extracted, so that notes can cite its line numbers. It is
-	// usually nil.
+	// asWritten is the whole file from which the objects were extracted, so that notes can cite the file's line
+	// numbers. asWritten is usually nil.
 	asWritten *config.Config
 	onlySent  bool // the text may not name new files on the node's disk
 }
 
-// summary caches the properties of a source that require parsing its text, because the node uses them after every
-// event.
+// summary caches the properties that can only be found by parsing a source's text. They are cached because the node
+// uses them after every event.
 type summary struct {
 	workerText     []byte // the result of document, with health check credentials masked
 	unmasked       error  // why some credentials could not be masked, or nil
@@ -66,7 +66,7 @@ func (s source) summarize() summary {
 		fileHasObjects: len(inFile) > len(protect), fileProtects: len(protect) > 0, sharedProtects: config.Protect(s.objects) != nil}
 }
 
-// objectsText returns the text that contains the objects, which is the one that an operator edits.
+// objectsText returns the text that contains the objects. That is the text that an operator edits.
 func (s source) objectsText() []byte {
 	if s.owner == datadir.OwnedShared {
 		return s.objects

@@ -13,8 +13,8 @@ import (
 //   - in a pool with balance: first, the backends that decline the check while exactly one, the writer, passes it
 //   - that writer, in other pools whose check asks the same agent
 //
-// A node that does not probe a backend itself cannot see why the backend is down. It leaves any report of a failure to
-// the nodes that probe that backend.
+// A node that does not probe a backend itself cannot see why the backend is down. Such a node reports no failure, and
+// leaves that to the nodes that probe the backend.
 func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]bool {
 	up := map[string][]api.HealthReport{}
 	for _, r := range reports {
@@ -60,7 +60,8 @@ func Standbys(c *config.Config, reports []api.HealthReport) map[lb.BackendID]boo
 const maxFailover = time.Minute
 
 // passedTogether reports whether a backend that is now down passed check c at the same time as the writer, for longer
-// than a failover could explain. If so, the check does not distinguish roles, and its failure is a real outage.
+// than a failover could explain. If so, the check does not distinguish roles, so the backend's failure is a real
+// outage.
 func passedTogether(down, writer api.HealthReport, c *config.Check) bool {
 	both := min(down.Since.Sub(down.UpSince), down.Since.Sub(writer.Since))
 	return !down.UpSince.IsZero() && both > maxFailover+time.Duration(c.Fall)*c.Interval

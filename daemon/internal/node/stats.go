@@ -20,7 +20,7 @@ type statsCache struct {
 	last   stats.Stats
 }
 
-// Stats returns the totals of all workers, including those that have exited, plus the flows of NAT services. Do not
+// Stats returns the totals of all workers, including workers that have exited, plus the flows of NAT services. Do not
 // modify the result.
 func (n *Node) Stats() stats.Stats {
 	c := &n.stats
@@ -67,8 +67,7 @@ func (n *Node) Explain(t steering.Tuple) (Path, bool) {
 	return n.opts.Datapath.Explain(t), true
 }
 
-// withNATFlows adds the flows of NAT services to the connections of the workers, so that drains
-// wait for them.
+// withNATFlows adds the flows of NAT services to the workers' connections, so that drains also wait for NAT flows.
 func withNATFlows(s stats.Stats, flows map[lb.BackendID]int) stats.Stats {
 	if len(flows) == 0 {
 		return s

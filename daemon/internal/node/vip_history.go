@@ -14,16 +14,16 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A connection that starts while its VIP is partially deployed or withdrawn ends up on a node other than its row's
-// owner. Until that node has published the connection, the fast path relies on a mark on the VIP to look for it
-// elsewhere. A file preserves the marks for the next supervisor.
+// A connection that starts while its VIP is partially deployed or withdrawn ends up on a node that does not own the
+// connection's row. Until that node has published the connection, a mark on the VIP tells the fast path to look for the
+// connection on other nodes. A file preserves the marks for the next supervisor.
 
 // markFor is how long a VIP stays marked after it has stopped being partially deployed or withdrawn. The period starts
-// again whenever some node has a connection that it cannot publish.
+// again whenever some node is unable to publish a connection.
 const markFor = 30 * time.Second
 
-// vipHistory holds the marked VIPs: those that are, or recently were, partially deployed (localOnly) or withdrawn.
-// Owned by run.
+// vipHistory holds the marked VIPs. A VIP is marked if it is, or recently was, partially deployed (localOnly) or
+// withdrawn. Owned by run.
 type vipHistory struct {
 	localOnly, withdrawn expiringSet[steering.VIP]
 }

@@ -13,16 +13,16 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// spreadTime is how long all peers are assumed to serve a VIP that is new to the cluster. If a peer does not serve it
-// yet, connections in that peer's rows fail to open, just as they did before the VIP was added.
+// spreadTime is how long all peers are assumed to serve a VIP that is new to the cluster. If a peer does not serve the
+// VIP yet, connections in that peer's rows fail to open, just as they did before the VIP was added.
 const spreadTime = 2 * time.Second
 
 // vipsTopic carries the VIPs that each node serves.
 var vipsTopic = gossip.Topic[[]steering.VIP]{Spec: gossip.VIPs}
 
 // publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a member publishes no record
-// at all. If it published an empty list, peers could see it join an epoch while its record still says that it has no
-// VIPs.
+// at all. If such a node published an empty list, peers could see the node join an epoch while its record still listed
+// no VIPs.
 func (n *Node) publishVIPs(d plan.Desired) {
 	vips := []steering.VIP{} // an empty list is published as well
 	if d.Ready {
@@ -56,8 +56,8 @@ type vipSpread struct {
 }
 
 // note starts a grace period of spreadTime for each VIP that no node served at the last call, and reports whether there
-// is such a VIP. A VIP that a peer already served gets no grace period. It already has clients, and their connections
-// must not go to nodes without the VIP.
+// is such a VIP. A VIP that a peer already served gets no grace period, because that VIP already has clients, whose
+// connections must not go to nodes without the VIP.
 func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]steering.VIP) (added bool) {
 	before := s.known
 	s.known = make(map[steering.VIP]bool, len(before))
@@ -90,15 +90,15 @@ func (n *Node) reportLocalOnly(vips []steering.VIP) {
 	}
 }
 
-// stalePeers returns the unresponsive peers that lack the current epoch. It returns none if the peers have excluded
+// stalePeers returns the unresponsive peers that lack the current epoch. The result is empty if the peers have excluded
 // this node, because then this node is the stale one.
 func (n *Node) stalePeers(peers []api.Peer, epochs []steering.Epoch) (names []string) {
 	for _, p := range peers {
 		if p.State != api.PeerUnresponsive || len(epochs) == 0 || n.observed.readiness.Excluded {
 			continue
 		}
-		// A starting supervisor has not published an epoch yet. Count it as stale only if an earlier epoch exists,
-		// which suggests a recent change.
+		// A peer whose supervisor is starting has not published an epoch yet. Count that peer as stale only if an
+		// earlier epoch exists, because an earlier epoch suggests a recent change.
 		theirs := n.configStatuses()[p.Name].Epoch
 		if theirs != epochs[0].Digest() && (theirs != 0 || len(epochs) > 1) {
 			names = append(names, p.Name)
