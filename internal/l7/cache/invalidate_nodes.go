@@ -82,7 +82,7 @@ func (s *invalidationSender) confirmed() uint64 {
 	return least
 }
 
-// wait calls proceed once the responsive nodes have confirmed a sequence number, or after NodeCallWait. Each waiter is
+// wait calls proceed once the responsive nodes have confirmed a sequence number, or after peers.CallWait. Each waiter is
 // a request, so the limit on requests also bounds the waiters.
 func (s *invalidationSender) wait(number uint64, proceed func()) {
 	s.waiters = append(s.waiters, invalidationWaiter{number, s.thread.Loop.Now() + peers.CallWait, proceed})

@@ -199,7 +199,7 @@ func (r *Reader) buildHead(a *httpcache.Answer, length int64, now time.Time) {
 	r.cache.protectDroppedCookies(r.x.Session.Request, &r.response)
 }
 
-// startMultipart chooses the boundary of a multipart response and returns its length.
+// startMultipart chooses the boundary of a multipart response. It returns the length of the whole body.
 func (r *Reader) startMultipart(ranges []httpcache.ByteRange, contentType string, length int64) int64 {
 	var random [16]byte
 	rand.Read(random[:]) // never fails (crypto/rand)
