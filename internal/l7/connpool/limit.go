@@ -162,9 +162,7 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 	}
 	if target > maxWait/2 {
 		if latency > time.Second && (!t.isGradual() || latency > 5*time.Second) {
-			l.queueEndsBelow = target
-			l.queued.Store(1 << r.Class)
-			l.NoteRequest(r.Class, now)
+			l.noteQueue(r.Class, target, now)
 		}
 		return
 	}
@@ -176,6 +174,17 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 	l.beginRound(l.capacity*l.target.Seconds(), now)
 	l.limited.Or(l.evidence.queueing(t) | 1<<r.Class)
 	l.evidence = nil
+}
+
+// noteQueue makes SeesQueue true until a response of the class is faster than endsBelow. A queue that keeps growing is
+// detected several times, but only the first endsBelow counts. The later ones derive from a usual latency that the
+// queue itself has raised, so a response that took several seconds could pass for the end of the queue.
+func (l *Limit) noteQueue(c Class, endsBelow, now time.Duration) {
+	if !l.SeesQueue(now) || l.queued.Load() != 1<<c {
+		l.queueEndsBelow = endsBelow
+	}
+	l.queued.Store(1 << c)
+	l.NoteRequest(c, now)
 }
 
 // targetFor rounds a latency up to the next target.

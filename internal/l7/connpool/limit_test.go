@@ -31,6 +31,34 @@ func TestEachPermitEndsOnce(t *testing.T) {
 	}
 }
 
+func TestAGrowingQueueDoesNotRaiseTheLatencyThatEndsIt(t *testing.T) {
+	var l Limit
+	now := time.Hour
+	respond := func(latency time.Duration) {
+		now += 20 * time.Millisecond
+		l.NoteRequest(0, now)
+		l.Observe(Response{Latency: latency, Load: int(latency / time.Millisecond)}, now, 0)
+	}
+	for range 1000 {
+		respond(100 * time.Millisecond)
+	}
+	grow := func(from, to time.Duration) {
+		for latency := from; latency < to; latency += 15 * time.Millisecond {
+			respond(latency)
+		}
+	}
+	grow(slowResponse, 20*time.Second)
+	grow(10*time.Second, 30*time.Second) // the dip begins a new trend, so the queue is detected again
+	respond(time.Second)                 // a poll, which has bypassed the queue
+	if !l.SeesQueue(now) {
+		t.Error("a response that took ten times as long as usual has ended the queue")
+	}
+	respond(100 * time.Millisecond)
+	if l.SeesQueue(now) {
+		t.Error("the queue has not ended with a response at the usual latency")
+	}
+}
+
 func TestTheFirstFolderSelectsTheClass(t *testing.T) {
 	if ClassOf(0, "/about") != ClassOf(0, "/?next=/a/") || ClassOf(0, "/static/a.css") != ClassOf(0, "/static/js/b.js") {
 		t.Error("similar requests have different classes")
