@@ -57,9 +57,9 @@ type PickOptions struct {
 	Key       uint64        // for maglev and ring_hash: picks with the same key get the same candidate
 	Now       time.Duration // the current time on the Monitor's clock
 	OutOfTurn bool          // use a random turn, and leave the next one for the next pick
-	// KeepsTurn stops ewma from passing a turn on. Set it when all candidates have long queues, which makes their
-	// latencies out of date.
-	KeepsTurn    bool
+	// SeesQueue is set if some candidates have long queues, which makes their latencies out of date. ewma then ignores
+	// latencies, and passes a turn only to a candidate with less than half as many requests waiting.
+	SeesQueue    bool
 	IsConnection bool   // the pick is for a TCP connection or a tunnel
 	Excluded     []int  // indices of candidates that Pick must not return
 	Turns        *Turns // the calling thread's Turns; if nil, each pick writes to the shared counter

@@ -242,6 +242,27 @@ func TestBeingIdleEarnsABoundedShare(t *testing.T) {
 	}
 }
 
+func TestATurnLeavesALongQueueOnlyForAFarShorterOne(t *testing.T) {
+	for waiting, want := range map[int]int{0: 158, 400: 158, 600: 100, 1000: 100} {
+		c := candidates(1, 1)
+		for range waiting {
+			c[0].Stats.Begin(0)
+		}
+		for range 1000 {
+			c[1].Stats.Begin(0)
+		}
+		b, random, got := build(t, "ewma", c), rand.New(rand.NewPCG(1, 2)), 0
+		for range 200 {
+			if b.Pick(PickOptions{Random: random.Uint64(), SeesQueue: true}) == 0 {
+				got++
+			}
+		}
+		if got < want-2 || got > want+2 {
+			t.Errorf("a backend with %d waiting beside one with 1000 got %d of 200 requests, want about %d", waiting, got, want)
+		}
+	}
+}
+
 func TestABackendIsSlowOnlyBesideItsPastOrAMajority(t *testing.T) {
 	for name, c := range map[string]struct {
 		before, after []time.Duration // latencies in ms

@@ -50,7 +50,6 @@ func (e *ewma) Pick(o PickOptions) int {
 	case len(e.index) == 1, s.IsSuspended(), s.isTrialDue(o.Now):
 	case o.IsConnection:
 		return e.index[e.leastBusy(turn, &o)]
-	case o.KeepsTurn:
 	case s.penalty.Load() != 0, s.Waiting() > 0 && !e.monitor.isOverlooked(s, o.Now):
 		best = e.cheapest(turn, &o)
 	}
@@ -114,14 +113,19 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	if s.penalty.Load() != 0 || s.Silence(o.Now) > e.monitor.Late() && s.backlog() > 1 {
 		errors = max(errors, maxErrors-1) // tolerate a few errors in the others, which were probably caused by the requests
 	}
-	best, least := turn, e.cost(turn, compared, o.Now)/float64(e.weight[turn])
+	best, least := turn, e.cost(turn, compared, o)/float64(e.weight[turn])
+	if o.SeesQueue {
+		// Evening out long queues can make every request too late, instead of only those at the slowest backend. But a
+		// backend with a far shorter queue, such as one that has just recovered, can still respond in time.
+		least /= 2
+	}
 	for k := 0; k < others && least > e.idleCost(); k++ {
 		i := other(k)
 		if c := e.stats[i]; o.excludes(e.index[i]) || c.debt.Load() > maxDebt-100 || c.IsSuspended() ||
 			c.requestErrors.Count(o.Now) > errors {
 			continue
 		}
-		if cost := (e.cost(i, compared, o.Now) + newRequest) / float64(e.weight[i]); cost < least {
+		if cost := (e.cost(i, compared, o) + newRequest) / float64(e.weight[i]); cost < least {
 			best, least = i, cost
 		}
 	}
@@ -138,9 +142,12 @@ func (g *group) add(s *Stats, weight uint64) {
 
 // cost returns 0 for an idle and healthy candidate. Slowness is squared, because it is certain to delay a request,
 // whereas other requests delay it only if the backend has no free worker.
-func (e *ewma) cost(i int, compared group, now time.Duration) float64 {
+func (e *ewma) cost(i int, compared group, o *PickOptions) float64 {
 	s := e.stats[i]
 	load, slowness := float64(s.Waiting()), 1.0
+	if o.SeesQueue {
+		return load
+	}
 	if penalty := s.penalty.Load(); penalty != 0 {
 		// The penalty dates from the last trial, so it may be too high. Since then, the other backends have taken over
 		// this backend's requests, which may have slowed them down too.
@@ -152,7 +159,7 @@ func (e *ewma) cost(i int, compared group, now time.Duration) float64 {
 		weight := float64(e.weight[i])
 		expected := (compared.waiting - load) / (compared.weight - weight) * weight
 		load = max(float64(s.backlog()), load-2*expected-4)
-	} else if silence, late := s.Silence(now), e.monitor.Late(); silence > late && load > 1 {
+	} else if silence, late := s.Silence(o.Now), e.monitor.Late(); silence > late && load > 1 {
 		// A backend that hangs produces no latency samples, so the length of its silence is used instead. This applies
 		// only if several requests are waiting, because a single request may just be expensive.
 		slowness = max(slowness, min(2*float64(silence)/float64(late), maxSlowness))

@@ -29,7 +29,7 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	o := balance.PickOptions{
 		Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection(),
 	}
-	o.Key, o.KeepsTurn = o.Random, p.limit.SeesQueue(o.Now)
+	o.Key, o.SeesQueue = o.Random, p.limit.SeesQueue(o.Now)
 	hasKey := false
 	if c.usesHash {
 		if key, ok := client.HashKey(p.Config.Hash); ok {
