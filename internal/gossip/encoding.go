@@ -13,7 +13,7 @@ import (
 )
 
 // A value travels as JSON. Its chunks arrive separately, so a reader may hold a mix of chunks from an old and a new
-// value. To detect that, a chunked value begins with its length and its CRC-32.
+// value. So that the reader can detect such a mix, a chunked value begins with its length and CRC-32.
 const (
 	headerSize = 8
 	maxJSON    = 16 << 20 // bytes; bounds the decompression

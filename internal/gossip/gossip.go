@@ -1,6 +1,5 @@
-// Package gossip lets a feature share state between nodes even while most of them are unreachable.
-// A drain of a backend, for example, must reach every node that still serves, so it cannot wait for
-// a quorum of etcd.
+// Package gossip lets a feature share state between nodes even while most nodes are unreachable. For example, a backend
+// drain must reach every node that still serves, so the drain cannot wait for an etcd quorum.
 //
 // Each node publishes at most one value per topic, and can read every node's latest value. Values arrive late,
 // different topics may overtake each other, and intermediate values may never arrive. Each feature defines its own rule
@@ -10,15 +9,15 @@
 //
 //	Load = declare(Spec{Name: "load"})
 //
-// Then give it a type in the package of the feature. Any type that encoding/json accepts will do:
+// Then give the topic a type in the package of the feature. Any type that encoding/json accepts will do:
 //
 //	var loadTopic = gossip.Topic[load]{Spec: gossip.Load}
 //
 //	err := loadTopic.Publish(cluster, load{Connections: 12})
 //	for _, m := range loadTopic.Read(cluster) { ... m.Member, m.Alive, m.Value ... }
 //
-// Values are not saved, so a process publishes its own again after its start. Package cluster signs and
-// carries the bytes, and package gossiptest replaces it in tests.
+// Values are not saved, so after a restart a process publishes its own values again. Package cluster signs and carries
+// the bytes, and package gossiptest takes its place in tests.
 package gossip
 
 import (
@@ -34,7 +33,7 @@ import (
 // A Record is the unit of the transport: the bytes that a member has published under a name.
 type Record = api.GossipRecord
 
-// A Publisher replaces a record of this node. A nil body removes it, and an unchanged one is not sent again.
+// A Publisher replaces a record of this node. A nil body removes the record, and an unchanged body is not sent again.
 type Publisher interface {
 	Publish(name string, body []byte, lazy bool) error
 }
@@ -47,7 +46,7 @@ type Transport interface {
 	Records(name string) []Record
 }
 
-// A Cluster also lists its members, for a feature that waits until each of them has confirmed a command.
+// A Cluster also lists its members, for a feature that waits until each member has confirmed a command.
 type Cluster interface {
 	Transport
 	Roster() []api.Peer
@@ -67,7 +66,7 @@ type Message[T any] struct {
 }
 
 // Publish replaces this node's value, without waiting for the network. If the value does not fit into the topic's
-// chunks, it returns an error and the previous value stays.
+// chunks, Publish returns an error and the previous value stays.
 func (t Topic[T]) Publish(to Publisher, value T) error {
 	body, err := t.encode(value)
 	if err != nil {
@@ -106,8 +105,8 @@ type decoded[T any] struct {
 	valid  bool
 }
 
-// ReadCached is Read for frequent callers: it decodes only the values that have changed. The caller must
-// not modify the maps and slices in them.
+// ReadCached is Read for frequent callers: it decodes only the values that have changed. The caller must not modify the
+// maps and slices in any returned value.
 func (t Topic[T]) ReadCached(from Transport, c *Cache[T]) []Message[T] {
 	first := from.Records(t.Record(0))
 	further := t.furtherChunks(from, first)
@@ -150,7 +149,7 @@ func (s Spec) furtherChunks(from Transport, records []Record) map[string][]Recor
 	return further
 }
 
-// ByMember returns the values of live and dead members by their names.
+// ByMember returns the values of live and dead members, keyed by member name.
 func ByMember[T any](all []Message[T]) map[string]T {
 	values := make(map[string]T, len(all))
 	for _, m := range all {

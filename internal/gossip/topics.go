@@ -8,20 +8,21 @@ const (
 	MaxRecords    = 96       // per member, across all topics
 )
 
-// All topics. Each comment names the package that defines the topic's type and merge rule. The topic names are part of
-// the protocol. A test checks that they are unique, and that the chunks add up to at most MaxRecords.
+// All topics. Each comment names the package that defines the topic's type and merge rule, and then says what a member
+// publishes. The topic names are part of the protocol. A test checks that the names are unique, and that the chunks add
+// up to at most MaxRecords.
 var (
 	Keys         = declare(Spec{Name: "keys"})                        // cluster: names of the gossip keys
-	Config       = declare(Spec{Name: "config", Lazy: true})          // node: the configuration that it runs
-	VIPs         = declare(Spec{Name: "vips"})                        // node: the VIPs that it serves
-	Neighbours   = declare(Spec{Name: "neighbours"})                  // node: the VIPs for which it replies to ARP
-	PeerAddress  = declare(Spec{Name: "cache"})                       // node: the address of its shared cache and limits
+	Config       = declare(Spec{Name: "config", Lazy: true})          // node: the configuration that the member runs
+	VIPs         = declare(Spec{Name: "vips"})                        // node: the VIPs that the member serves
+	Neighbours   = declare(Spec{Name: "neighbours"})                  // node: the VIPs for which the member replies to ARP
+	PeerAddress  = declare(Spec{Name: "cache"})                       // node: the address of the member's shared cache and limits
 	Primaries    = declare(Spec{Name: "primaries", Compressed: true}) // plan: the primary of each database
 	Readiness    = declare(Spec{Name: "readiness"})                   // readiness: faults and their confirmations
-	Store        = declare(Spec{Name: "store"})                       // etcdmember: the state of its member of etcd
+	Store        = declare(Spec{Name: "store"})                       // etcdmember: the state of the node's etcd member
 	Certificates = declare(Spec{Name: "certificates"})                // acme: digests of certificates and challenges
 
-	Health     = declare(Spec{Name: "health", Lazy: true})  // health: the pools that it checks
+	Health     = declare(Spec{Name: "health", Lazy: true})  // health: the pools that the member checks
 	HealthDown = declareShards("health-down", HealthShards) // health: the backends that are down or busy
 
 	Overrides        = declare(Spec{Name: "overrides", Chunks: 12, Compressed: true}) // override: drains and weights
@@ -30,15 +31,15 @@ var (
 	Canaries     = declare(Spec{Name: "canaries"})      // canary: decisions
 	CanaryCounts = declare(Spec{Name: "canary-counts"}) // canary: requests, errors and latencies
 
-	Purges        = declare(Spec{Name: "purges"})         // purge: its own log
+	Purges        = declare(Spec{Name: "purges"})         // purge: the member's own log
 	PurgesRelayed = declare(Spec{Name: "purges-relayed"}) // purge: logs whose authors are gone
 	Purged        = declare(Spec{Name: "purged"})         // purge: progress
 
 	Bans       = declare(Spec{Name: "bans", Chunks: 24, Compressed: true})       // ban: the table, from a few nodes
-	RecentBans = declare(Spec{Name: "bans-recent", Chunks: 6, Compressed: true}) // ban: its own last commands
+	RecentBans = declare(Spec{Name: "bans-recent", Chunks: 6, Compressed: true}) // ban: the member's own last commands
 
-	NeededEpochs = declare(Spec{Name: "needs"})            // retention: the epochs that its connections need
-	PinnedFlows  = declare(Spec{Name: "flows", Chunks: 6}) // retention: connections outside its rows
+	NeededEpochs = declare(Spec{Name: "needs"})            // retention: the epochs that the member's connections need
+	PinnedFlows  = declare(Spec{Name: "flows", Chunks: 6}) // retention: connections outside the member's rows
 )
 
 // HealthShards is the number of topics in HealthDown.
@@ -47,8 +48,8 @@ const HealthShards = 16
 // A Spec describes how the values of a topic travel.
 type Spec struct {
 	Name string
-	// Chunks is the number of records that a value may fill. 0 means that it fits into one. Readers get a value whole
-	// or not at all.
+	// Chunks is the number of records that a value may fill. 0 means that the value fits into one record. Readers get a
+	// value whole or not at all.
 	Chunks int
 	// Compressed values are sent as gzip. The uncompressed JSON may be up to 16 MiB.
 	Compressed bool
@@ -74,7 +75,7 @@ func declare(s Spec) Spec {
 	return s
 }
 
-// declareShards splits one large set into n independent topics, so that a change resends only one of them.
+// declareShards splits one large set into n independent topics, so that a change resends only one topic.
 func declareShards(name string, n int) (all []Spec) {
 	for i := range n {
 		all = append(all, declare(Spec{Name: fmt.Sprint(name, ".", i)}))

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/l7/nethttp"
 )
 
-// nameInText returns the name that the rendered text and lbctl use for a filter that is a Go value. It cannot collide
-// with a stock filter's name.
+// nameInText returns the name that the rendered text and lbctl use for a filter that is a Go value. This name cannot
+// collide with a stock filter's name.
 func nameInText(f l7.Filter) string { return f.Name + "()" }
 
 // Builders returns the builders for the program's own filters, which the text needs in addition to the stock filters.
@@ -102,9 +102,9 @@ func (w *writer) filter(indent, place string, f public.Filter) {
 	}
 }
 
-// reference writes the name and ID of a program's filter. The cache uses that text to tell the responses of routes
-// apart, and survives upgrades. So the ID must stay the same across builds: it depends on the conditions of the
-// filter's route, and never on other routes.
+// reference writes the name and ID of a program's filter. The cache uses that text to tell the responses of different
+// routes apart. Cached responses survive upgrades, so the ID must stay the same across builds. Therefore the ID depends
+// on the conditions of the filter's route, and never on other routes.
 func (w *writer) reference(indent, place string, f l7.Filter) {
 	f.Name = cmp.Or(f.Name, functionName(f))
 	keepFirst(w.seen, "Start", &f.Start)
@@ -137,7 +137,7 @@ type sharedFunc struct {
 
 // keepFirst sets *f to nil if an earlier filter has the same function in the same field. Go cannot compare functions,
 // and reflect.Value.Pointer is the same for all closures of one literal. But a function value is a pointer to its
-// closure, and copies share that pointer, so keepFirst compares it.
+// closure, and copies share that pointer, so keepFirst compares these pointers.
 func keepFirst[F any](seen map[sharedFunc]bool, field string, f *F) {
 	id := sharedFunc{field, *(*unsafe.Pointer)(unsafe.Pointer(f))}
 	if seen[id] {

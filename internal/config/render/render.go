@@ -1,6 +1,6 @@
-// Package render turns a program's config.Config into YAML, so that it takes the same path as a configuration file and
-// gets the same defaults and checks. Functions cannot be written as text, so the text refers to them by ID. Each
-// process of the program renders the Config itself to map those IDs to its functions.
+// Package render turns a program's config.Config into YAML, so that the Config takes the same path as a configuration
+// file and gets the same defaults and checks. Functions cannot be written as text, so the text refers to them by ID.
+// Each process of the program renders the Config again, to learn which function each ID stands for.
 package render
 
 import (
@@ -54,8 +54,8 @@ func Backends(all []public.Backend) *Document {
 	return &w.Document
 }
 
-// Owns reports whether the filter references in a text refer to d's filters. That is so if the same executable rendered
-// the text, with its filters on the same listeners and routes.
+// Owns reports whether the filter references in a text refer to d's filters. They do if the same executable rendered
+// the text, with the filters on the same listeners and routes.
 func (d *Document) Owns(text []byte) bool {
 	return bytes.HasPrefix(text, d.Text[:bytes.IndexByte(d.Text, '\n')+1])
 }
@@ -111,8 +111,8 @@ func (w *writer) line(indent, place, text string) {
 
 func (w *writer) word(text string) { w.Text, w.afterDash = append(w.Text, " "+text...), false }
 
-// quote quotes text using only ASCII, so that no character in a value can end its line. YAML supports all the escapes
-// that this produces.
+// quote quotes text using only ASCII, so that no character in a value can end the line. YAML supports all the resulting
+// escapes.
 func (w *writer) quote(place, text string) string {
 	if !utf8.ValidString(text) {
 		w.errorf(place, "the text is not valid UTF-8")

@@ -22,14 +22,14 @@ import (
 // concurrently.
 type Bans struct {
 	lists atomic.Pointer[banLists] // nil if no network is banned
-	// ranks holds the highest rank seen in each bucket of the client sample since sampleBegan. It is written under mu.
+	// ranks holds the highest rank seen in each bucket of the client sample since sampleBegan. Writers hold mu.
 	ranks [stats.SampleSize]atomic.Uint32
 
 	mu        sync.Mutex // guards the fields below
 	banned    []netip.Prefix
 	allowed   []netip.Prefix
 	offenders []stats.Offender
-	// sampled maps each bucket to the client that the next report will list for it.
+	// sampled maps each bucket to the client that the next report will list for that bucket.
 	sampled     map[uint32]stats.SampledClient
 	sampleBegan time.Time
 }
@@ -147,8 +147,8 @@ func (en *Engine) banRules(c *config.Config) (all []banRule) {
 	return all
 }
 
-// applyBanRules counts a response towards each matching ban rule, and offers its client to the sample of active
-// clients.
+// applyBanRules counts a response towards each matching ban rule, and offers the request's client to the sample of
+// active clients.
 func (t *Thread) applyBanRules(x *Exchange) {
 	bans, source := &t.Engine.Bans, x.View.ClientNetwork(x.client)
 	candidate := stats.SampledClient{Address: source, Rank: uint32(t.Engine.ClientCounts.KeyOfAddress(source))}
@@ -171,9 +171,10 @@ func (x *Exchange) canBeBanned() bool {
 	return x.client.IsValid() && !x.View.Trusts(x.client) && !x.Thread.Engine.Bans.Contains(x.client)
 }
 
-// isBlameless reports whether the response status must not count against the client. That applies to an authentication
-// challenge, to TLS early data (anyone can replay it), and to a 429 from a shared limit (another client may have used
-// it up).
+// isBlameless reports whether the response status must not count against the client. That applies to:
+//   - an authentication challenge
+//   - a request in TLS early data, which anyone can replay
+//   - a 429 from a shared limit, which another client may have used up
 func (x *Exchange) isBlameless() bool {
 	return x.challenged || x.atSharedLimit && x.generated && x.status == 429 || x.isEarly()
 }
@@ -182,8 +183,8 @@ func (x *Exchange) isBlameless() bool {
 // ones. Many clients send their password only after a challenge, and do so for every request. Container registry
 // clients do the same with their token.
 //
-// A challenge for a token counts only if the request had no body, because a login API sends the same challenge after it
-// finds a wrong password in the body.
+// A 401 that asks for a token is taken as a challenge only if the request had no body, because a login API sends the
+// same 401 after finding a wrong password in the body.
 func isChallenge(req *l7.Request, res *l7.Response) bool {
 	asksForPassword := slices.ContainsFunc(res.Header, func(f l7.Field) bool {
 		scheme, _, _ := strings.Cut(f.Value, " ")

@@ -69,8 +69,8 @@ type Engine struct {
 	state        state.State
 	endpoints    map[endpointKey]*Endpoint
 	peerBackends []*Backend
-	// lingering holds the names of pools that keep an entry in Loads for a removed backend, because that backend still
-	// had requests.
+	// lingering holds the names of the pools in which a removed backend still had requests, and so keeps its entry in
+	// Loads.
 	lingering map[string]bool
 	// listedEndpoints is the number of leading entries in EndpointList that belong to pools. The rest are unlisted.
 	listedEndpoints int
@@ -160,9 +160,9 @@ func (en *Engine) Commit(s *Snapshot) {
 	}
 }
 
-// retireEndpoints removes the endpoints that the configuration no longer contains, and the threads then close their
-// idle connections. It lists the remaining endpoints in creation order, because sweeps are faster when they read
-// adjacent memory.
+// retireEndpoints removes the endpoints that the configuration no longer contains. The threads then close the idle
+// connections to those endpoints. The remaining endpoints are listed in creation order, because sweeps are faster when
+// they read adjacent memory.
 func (en *Engine) retireEndpoints() {
 	en.listings++
 	list := make([]*Endpoint, 0, len(en.endpoints))
@@ -229,8 +229,8 @@ func (en *Engine) retireLoads(unchanged map[string]bool) {
 	}
 }
 
-// SetState sets the health of the backends and the operator overrides. It closes
-// connections that these no longer allow.
+// SetState sets the health of the backends and the operator overrides. It closes the connections that the new state no
+// longer allows.
 func (en *Engine) SetState(s state.State) {
 	en.mu.Lock()
 	defer en.mu.Unlock()
@@ -269,8 +269,8 @@ func (en *Engine) SetState(s state.State) {
 // switchView rebuilds the view after en.state has changed. The caller holds mu.
 func (en *Engine) switchView() { en.replaceView(false) }
 
-// replaceView builds and publishes a new view. If sameState is set, the state is the same as in the previous view,
-// except for backend health in the pools named by except, which must be sorted.
+// replaceView builds and publishes a new view. sameState says that the state has not changed since the previous view,
+// apart from backend health in the pools listed in except. That list must be sorted.
 func (en *Engine) replaceView(sameState bool, except ...string) {
 	if en.Snapshot == nil {
 		return
@@ -326,7 +326,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 }
 
 // openLimits opens the shared memory in which limits are counted. It falls back to private memory if shared is nil, or
-// if the supervisor is a different version that uses another layout.
+// if the supervisor runs a different version with another memory layout.
 func (en *Engine) openLimits(shared *os.File) (err error) {
 	if shared != nil {
 		en.Limits, err = quota.Open(shared)

@@ -38,7 +38,7 @@ type Downstream interface {
 
 	// CanSendFile reports whether SendFile can send the next n bytes of the body.
 	CanSendFile(n int) bool
-	// SendFile sends up to n bytes of a file. It returns how many it has sent, and whether it stopped because the
+	// SendFile sends up to n bytes of a file. It returns how many bytes it has sent, and whether it stopped because the
 	// client is not reading fast enough.
 	SendFile(fd int, offset int64, n int) (sent int, blocked bool)
 
@@ -54,9 +54,9 @@ type Downstream interface {
 	// ServedBefore reports whether this client connection has carried a response.
 	ServedBefore() bool
 
-	// CountAsReset counts the request against the client's limit of stream resets. It is
-	// called if the client sent a deadline below h2.Hasty and the deadline expires,
-	// because no client expects a response that soon.
+	// CountAsReset counts the request against the client's limit of stream resets. It is called when a client-supplied
+	// deadline shorter than h2.Hasty expires. No client expects a response that soon, so such a deadline amounts to a
+	// reset.
 	CountAsReset()
 	// Abort ends an incomplete response so that the client notices: HTTP/2 resets the
 	// stream, HTTP/1 closes the connection.
@@ -162,10 +162,11 @@ type Exchange struct {
 
 	// Authority is the parsed request host. The downstream may set it before Begin.
 	Authority h1.Authority
-	// Bind is the listener's bind address. It comes from the last configuration in which the bind address matched the
-	// connection's address. It is nil for a request without a client connection.
+	// Bind is the listener's bind address, taken from the last configuration in which that address matched the
+	// connection's address. Bind is nil for a request without a client connection.
 	Bind *netip.AddrPort
-	// Parsed holds the raw head if the HTTP/1 parser has validated it and the request's strings point into it.
+	// Parsed holds the raw head, provided that the HTTP/1 parser has validated the head and the request's strings point
+	// into it.
 	Parsed          []byte
 	RequestComplete bool // the last byte of the request has arrived
 	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
@@ -202,8 +203,8 @@ type Exchange struct {
 	timesPhases bool // this request is in the sample whose phases are timed
 	needsBody   bool // the current Request phase has returned private.ErrNeedBody
 	turnaround  int  // only filters before this index run their response phases
-	// step is the position of the stage that is running or has taken over the exchange. It indexes the current phase's
-	// list.
+	// step identifies the stage that is running or has taken over the exchange, as an index into the current phase's
+	// filter list.
 	step               int
 	currentFilter      int    // index of the filter whose Request or Response phase runs
 	skipRequestBody    uint64 // bit i is set if filter i does not want the request body
@@ -398,7 +399,7 @@ func (x *Exchange) ClientGone(err error) {
 	x.ClientFailed(e)
 }
 
-// ClientFailed ends the exchange with e, without a response: its client cannot receive one.
+// ClientFailed ends the exchange with e. It sends no response, because the client cannot receive one.
 func (x *Exchange) ClientFailed(e *l7.Error) {
 	if !x.Finished {
 		x.abandon()
@@ -406,8 +407,8 @@ func (x *Exchange) ClientFailed(e *l7.Error) {
 	}
 }
 
-// ClientWritable resumes the response after Downstream.Buffered has fallen below the
-// mark at which the exchange paused it.
+// ClientWritable resumes the response after Downstream.Buffered has fallen below the mark at which the response was
+// paused.
 func (x *Exchange) ClientWritable() {
 	if x.Finished || x.suspension.active || !x.responsePaused {
 		return
@@ -561,8 +562,8 @@ func (x *Exchange) failAttempt(e *l7.Error) {
 	}
 }
 
-// upstreamWritable resumes the request's body after Upstream.Buffered has fallen below
-// the mark at which the exchange paused it.
+// upstreamWritable resumes the request body after Upstream.Buffered has fallen below the mark at which the body was
+// paused.
 func (x *Exchange) upstreamWritable() {
 	if x.Finished || x.suspension.active || !x.requestPaused {
 		return
@@ -572,7 +573,7 @@ func (x *Exchange) upstreamWritable() {
 
 // Finish ends the exchange. e is non-nil if the client did not get a complete response from a backend or a filter.
 // Finish aborts any attempt that is still running and starts the Log phases. If the exchange is suspended, all this is
-// deferred until it resumes, because a goroutine or a subrequest still points to it.
+// deferred until the suspension ends, because a goroutine or a subrequest still points to the exchange.
 func (x *Exchange) Finish(e *l7.Error) {
 	if x.suspension.deferEvent(deferredEvent{kind: eventClientGone, err: e}) {
 		return

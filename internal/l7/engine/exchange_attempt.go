@@ -105,14 +105,15 @@ func (x *Exchange) keepsAffinity() bool {
 	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
 }
 
-// followsKey reports whether a hash or a session has selected the backend, although another one could serve the request.
+// followsKey reports whether a hash or a session has selected the backend, although another backend could serve the
+// request.
 func (x *Exchange) followsKey() bool {
 	c := x.Backend.Pool.Config
 	return x.pickedByBalancer && !x.load.isFree && (c.Hashes() || c.Sticky != nil)
 }
 
-// pickMatching selects the first backend in the pool that matches and is not drained, or returns nil. Because the
-// request needs this particular backend, it is by default selected even if it is ejected.
+// pickMatching selects the first backend in the pool that matches and is not drained, or returns nil. By default even
+// an ejected backend is selected, because the request needs that particular backend.
 func (x *Exchange) pickMatching(matches func(*Backend) bool) *Backend {
 	v, p := x.backendsOf(x.Pool())
 	c := &v.PoolViews[p.Index]
@@ -160,7 +161,7 @@ func (x *Exchange) pickByBalancer() {
 }
 
 // connect gets a connection to b, or waits in a queue if b is full. If an operator has drained b in the meantime, the
-// balancer or filter that selected it selects again.
+// balancer or filter that chose b chooses again.
 func (x *Exchange) connect(b *Backend) {
 	x.setBackend(b)
 	x.attemptedAt = x.Thread.Loop.Now()
@@ -188,8 +189,8 @@ func (x *Exchange) connect(b *Backend) {
 	x.enqueue(b)
 }
 
-// connectReserved takes an idle connection to b or opens one. The caller has already counted the request in the
-// backend's load. If no connection is available, connectReserved undoes that and returns false.
+// connectReserved takes an idle connection to b or opens a new one. The caller has already counted the request in the
+// backend's load. If no connection is available, connectReserved removes the request from that count and returns false.
 func (x *Exchange) connectReserved(b *Backend) bool {
 	up, reused, err := x.Thread.connect(x, b, x.history.needsNewConnection)
 	if err != nil && isFull(err) {
@@ -316,7 +317,7 @@ func (x *Exchange) CheckedRequest() []byte {
 	return x.Parsed
 }
 
-// sendUpstream sends p to the backend. If p is the last piece of the body, it also sends the trailers.
+// sendUpstream sends p to the backend. If p is the last piece of the body, the trailers are sent too.
 func (x *Exchange) sendUpstream(p []byte) {
 	trailers := x.RequestComplete && len(x.trailers) > 0
 	x.Upstream.SendBody(p, x.RequestComplete && !trailers)
@@ -347,7 +348,7 @@ func (x *Exchange) filterRequestBody(p []byte, end bool, trailers l7.Header) {
 }
 
 // forwardRequestBody sends a filtered piece of the body to the backend. It buffers the piece while there is no
-// connection or a retry may need it. e is the error that a filter returned, if any.
+// connection, or while a retry may need the piece. e is the error that a filter returned, if any.
 func (x *Exchange) forwardRequestBody(p []byte, end bool, trailers l7.Header, e *l7.Error) {
 	if e != nil {
 		x.abortAttempt()

@@ -55,7 +55,7 @@ func (b *heldBody) prefix(n int64) (p []byte, complete bool) {
 	return b.data[:size:size], b.end && size == len(b.data)
 }
 
-// Release passes the held bytes to next, which must not keep them. After that, b collects no more pieces.
+// Release passes the held bytes to next, which must not keep them. Afterwards b collects no more pieces.
 func (b *heldBody) Release(l *loop.Loop, next func(p []byte, end bool, trailers l7.Header)) {
 	data := b.data
 	b.data, b.released, b.size = nil, true, len(data)
@@ -93,7 +93,7 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
 	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.hasEnough(x.readBody(f), req.Length) ||
-		// This filter checks nothing, so a client gains nothing by pretending to be gRPC.
+		// A filter that only buffers checks nothing, so a client gains nothing by pretending to use gRPC.
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) {
 		return false
 	}
@@ -131,7 +131,7 @@ func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
 	return len(x.Route.Splits) > 0 && !slices.ContainsFunc(x.Route.Splits, isOther)
 }
 
-// holdBody stores a piece of the body. The Request phases continue if one of them waits for it.
+// holdBody stores a piece of the body. If a Request phase was waiting for this piece, the phases continue.
 func (x *Exchange) holdBody(p []byte, end bool, trailers l7.Header) {
 	x.body.Add(x.Thread.Loop, p, end, trailers)
 	if end && len(trailers) == 0 {

@@ -9,8 +9,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// MaxDelayed is a soft limit on the requests in one proxy that wait because of Session.Delay. Beyond it, only clients
-// with few delayed requests may add more; see fairshare.Counter.
+// MaxDelayed is a soft limit on the requests in one proxy that wait because of Session.Delay. Beyond the limit, only
+// clients with few delayed requests may add more; see fairshare.Counter.
 const MaxDelayed = 1024
 
 var (
@@ -19,7 +19,8 @@ var (
 )
 
 // BeginDelay runs after a Request phase or a stage, and reports whether that step called Session.Delay. If so, the
-// exchange will either continue with the next filter after the delay, or has already failed.
+// exchange continues with the next filter after the delay, unless the delay was refused and the request has already
+// failed.
 func (x *Exchange) BeginDelay() bool {
 	d := x.delay
 	if d == 0 {

@@ -12,7 +12,7 @@ import (
 // maxDescribed is the maximum length in bytes of each string that Describe returns.
 const maxDescribed = 200
 
-// Describe summarises the request for a connection listing, and names the event that it is waiting for.
+// Describe summarises the request for a connection listing, and names the event that the request is waiting for.
 func (x *Exchange) Describe() (r *stats.OpenRequest, state string) {
 	r = &stats.OpenRequest{Age: x.Thread.Loop.Now() - x.StartedAt}
 	if x.Route != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// recordFailure counts a request for `lbctl status` and lists it for `lbctl why`, if it has failed.
+// recordFailure counts a failed request for `lbctl status` and lists it for `lbctl why`. Other requests are ignored.
 func (x *Exchange) recordFailure(o *telemetry.Record) {
 	x.describeAttempts(o)
 	cause, failed := o.Cause()
@@ -43,8 +43,8 @@ func IsMalformed(reason lb.Reason) bool {
 	return false
 }
 
-// recordRetry adds an attempt that is about to be retried to the list of failed requests. Its error appears nowhere
-// else, not even in the access log.
+// recordRetry adds an attempt that is about to be retried to the list of failed requests. The attempt's error appears
+// nowhere else, not even in the access log.
 func (x *Exchange) recordRetry(e *l7.Error) {
 	if x.Backend == nil || x.isRoutine(e) {
 		return
@@ -55,7 +55,8 @@ func (x *Exchange) recordRetry(e *l7.Error) {
 	x.Thread.FailedRequests.Add(x.configuredRoute(), &entry, e.Err)
 }
 
-// RecordConnection counts and logs a connection that carries no requests, and lists it if it has failed.
+// RecordConnection counts and logs a connection that carries no requests. A failed connection is also added to the list
+// of failures.
 func (t *Thread) RecordConnection(o *telemetry.Record) {
 	if cause, failed := o.Cause(); failed {
 		cause.Rejected = cause.Pool == "" // without a pool, lbd itself turned the connection away
@@ -96,9 +97,9 @@ func (x *Exchange) callMessage() string {
 	return message
 }
 
-// redirectsToItself reports whether the response redirects the client to the URL that it has just requested. This
-// typically happens when an application insists on HTTPS but ignores X-Forwarded-Proto. A redirect that follows a POST
-// or sets a cookie is legitimate and is not reported.
+// redirectsToItself reports whether the response redirects the client to the URL that the client has just requested.
+// Such a loop typically arises when an application insists on HTTPS but ignores X-Forwarded-Proto. A redirect that
+// follows a POST or sets a cookie is legitimate and is not reported.
 func (x *Exchange) redirectsToItself() bool {
 	req, res := x.Session.Request, x.Session.Response
 	if x.status/100 != 3 || res == nil || req.Method != "GET" {

@@ -48,8 +48,8 @@ type Internal struct {
 	trailers l7.Header
 }
 
-// Parent holds what an internal request needs to know about the request that caused it. It stays valid after that
-// request has ended.
+// Parent holds what an internal request needs to know about the request that caused it. A Parent stays valid after the
+// causing request has ended.
 type Parent struct {
 	view   *View
 	trace  telemetry.TraceContext

@@ -7,9 +7,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// MirrorCopy is a copy of a request for a second pool. It is collected while the backend
-// receives the request, and sent when it is complete. The response to the copy is
-// discarded, and its failure does not affect the request.
+// MirrorCopy is a copy of a request for a second pool. The copy is collected while the backend receives the original,
+// and is sent once complete. The response to the copy is discarded, and a failure of the copy does not affect the
+// original request.
 type MirrorCopy struct {
 	pool    *Pool
 	body    []byte

@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// MaxBlocking is a soft limit on the Blocking filter phases that run at once in a proxy. Beyond it, only clients with
-// few running phases may start more; see fairshare.Counter.
+// MaxBlocking is a soft limit on the Blocking filter phases that run at once in a proxy. Beyond the limit, only clients
+// with few running phases may start more; see fairshare.Counter.
 const MaxBlocking = 256
 
 // suspension is the state of an exchange that is waiting for a Blocking phase, a subrequest, a stage or its pacer.
@@ -88,14 +88,14 @@ const (
 	eventDispatch
 )
 
-// Offload runs phase on a goroutine, and afterwards calls then on the loop. Meanwhile the loop does not touch the
-// session: the client and the backend are paused, and events for bytes that were already read are deferred. If the
-// client has used up its share of MaxBlocking, then is called at once with an error.
+// Offload runs phase on a goroutine, and afterwards runs the callback then on the loop. Meanwhile the loop does not
+// touch the session: the client and the backend are paused, and events for bytes that were already read are deferred.
+// If the client has used up its share of MaxBlocking, the callback runs at once with an error.
 func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.offloadWithin(&x.Thread.Engine.Blocking, MaxBlocking, phase, then)
 }
 
-// offloadFilter is like Offload, but applies the filter's own MaxBlocking if it sets one.
+// offloadFilter is like Offload, but applies the filter's own MaxBlocking if that is set.
 func (x *Exchange) offloadFilter(f *Filter, phase func() (*l7.Response, error), then func(*l7.Response, error)) {
 	x.offloadWithin(cmp.Or(f.blocking, &x.Thread.Engine.Blocking), cmp.Or(f.MaxBlocking, MaxBlocking), phase, then)
 }
@@ -116,7 +116,7 @@ func (x *Exchange) offloadWithin(
 	x.startPhase(running, owner, phase, then)
 }
 
-// startPhase is Offload without the limit. The caller has counted the phase in running.
+// startPhase is like Offload, but checks no limit. The caller has already added the phase to the counter running.
 func (x *Exchange) startPhase(
 	running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error),
 ) {

@@ -20,7 +20,7 @@ type attemptLoad struct {
 	ticket     balance.Ticket // issued by beginWait; 0 until then, and for a bound attempt
 	nodeCount  quota.Use      // the attempt's entry in the node-wide count; see load.nodeCountKey
 	result     balance.Result // the result, judging by what has arrived of the response
-	// ahead is how many requests were in progress at the backend when the attempt began, including this one.
+	// ahead is how many requests were in progress at the backend when the attempt began, including the attempt itself.
 	ahead       int32
 	hasHead     bool
 	wantsTunnel bool // the request asks for an upgrade, and no 101 has arrived
@@ -65,8 +65,8 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	switch {
 	case e != nil && e.Source == l7.FromUpstream:
 		switch {
-		// Count the error, but do not report it to the monitor. If it were reported, any client could eject the backend
-		// by asking for an unknown host.
+		// Count the error, but do not report it to the monitor. Otherwise any client could get the backend ejected by
+		// asking for an unknown host.
 		case e.Reason == lb.UpstreamTLS && b.Endpoint.Key.namedByHost:
 			b.Load.Failures.Add(e.Reason)
 		case e.Failure == l7.FailedConnect:
@@ -101,8 +101,8 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 	}
 }
 
-// isRoutine reports whether e is a failure that healthy backends also cause, when they close a connection that is idle
-// or has served many requests.
+// isRoutine reports whether e is a failure that healthy backends also cause, by closing a connection that is idle or
+// has served many requests.
 func (x *Exchange) isRoutine(e *l7.Error) bool {
 	return e.Failure == l7.FailedGoaway || e.Failure == l7.FailedNoResponse && x.connectionReused
 }
@@ -237,8 +237,8 @@ func (x *Exchange) noteHead(res *l7.Response, end bool) {
 }
 
 // noteAnswer ends the wait for the backend, usually at the first body byte. The head alone seldom ends the wait,
-// because many servers send the head before they do the work. If the head were enough, a backend that hangs after
-// sending it would look like the fastest.
+// because many servers send the head before they do the work. If the head were enough, a backend that hangs after the
+// head would look like the fastest backend.
 func (x *Exchange) noteAnswer() {
 	a := &x.load
 	if !a.hasHead || a.answeredAt > 0 {
@@ -254,7 +254,7 @@ func (x *Exchange) noteAnswer() {
 }
 
 // noteCallStatus records the grpc-status in h, if there is one. A code counts as a backend failure if google.rpc.Code
-// maps it to a 5xx status.
+// maps the code to a 5xx status.
 func (x *Exchange) noteCallStatus(h l7.Header) {
 	switch h.Get("grpc-status") {
 	case "", "0":
@@ -266,7 +266,7 @@ func (x *Exchange) noteCallStatus(h l7.Header) {
 }
 
 // sweepAttempts finds long-running attempts that cannot be recognised from a response head: gRPC calls that keep
-// streaming, and long polls. Each call checks up to sweepAtOnce requests.
+// streaming, and long polls. Each sweep checks up to sweepAtOnce requests.
 func (t *Thread) sweepAttempts() {
 	now := t.Loop.Now()
 	for left := min(len(t.Active), sweepAtOnce); left > 0 && len(t.Active) > 0; left-- {

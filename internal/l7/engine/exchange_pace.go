@@ -25,14 +25,14 @@ func (p *Pacer) charge(now time.Duration) {
 	p.paidAt = min(max(p.paidAt, now)+CancelCost, now+CancelBurst+maxPause)
 }
 
-// credit counts a backend response, which pays for one cancelled request. This keeps a busy connection from another
-// proxy from being delayed.
+// credit counts a backend response, which pays off the debt of one cancelled request. The credit keeps a busy
+// connection from being delayed, such as one that comes from another proxy.
 func (p *Pacer) credit() { p.paidAt = max(0, p.paidAt-CancelCost) }
 
 // Pause returns how long a new request waits.
 func (p *Pacer) Pause(now time.Duration) time.Duration { return p.paidAt - CancelBurst - now }
 
-// paced delays the Request phases if the connection is too deep in debt, and reports whether it did.
+// paced delays the Request phases if the connection is too deep in debt, and reports whether they were delayed.
 func (x *Exchange) paced() bool {
 	pause := x.Pacer.Pause(x.StartedAt)
 	if pause <= 0 {

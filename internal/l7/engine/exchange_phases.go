@@ -63,8 +63,8 @@ func (x *Exchange) requestPhases(k int) {
 	x.dispatch()
 }
 
-// afterRequestPhase reports whether to continue with the next filter. If filter i responded or failed, it starts the
-// response instead, which passes only through the filters before i.
+// afterRequestPhase reports whether to continue with the next filter. If filter i responded or failed,
+// afterRequestPhase starts the response instead. That response passes only through the filters before i.
 func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 	x.needsBody = err != nil && !x.needsBody && errors.Is(err, private.ErrNeedBody)
 	switch {
@@ -90,8 +90,8 @@ func (x *Exchange) afterRequestPhase(i int, res *l7.Response, err error) bool {
 
 var errSetsResult = errors.New("it has set Session.Response or Session.Backend; return the response, or select the backend in Pick")
 
-// pickPhases runs the Pick phases until a filter selects a backend. If none does, the
-// pool's balancer selects it.
+// pickPhases runs the Pick phases until a filter selects a backend. If no filter does, the pool's balancer selects the
+// backend.
 func (x *Exchange) pickPhases(k int) {
 	for ; k < len(x.chain.pick); k++ {
 		i := x.chain.pick[k]
@@ -121,8 +121,8 @@ func (x *Exchange) afterPickPhase(i int, b *l7.Backend, err error) bool {
 	return false
 }
 
-// followPick connects to the backend that a filter has selected. It never substitutes another, because that backend may
-// be the only one that holds a tenant's data.
+// followPick connects to the backend that a filter has selected. It never substitutes another backend, because the
+// selected one may be the only one that holds a tenant's data.
 func (x *Exchange) followPick(b *l7.Backend) {
 	if b.PoolName != "" {
 		if member := x.View.member(b); member != nil {
@@ -286,7 +286,8 @@ func (x *Exchange) changesLength(phases []int, skip uint64, keep uint32) bool {
 	return x.runsAny(phases, skip|uint64(keep))
 }
 
-// runsAny reports whether the request passes one of these filters, not counting those whose bit is set in except.
+// runsAny reports whether the request passes through any of the given filters, ignoring the filters whose bit is set in
+// except.
 func (x *Exchange) runsAny(filters []int, except uint64) bool {
 	for _, i := range filters {
 		if i < x.turnaround && except>>i&1 == 0 {
@@ -355,8 +356,8 @@ func (x *Exchange) callRequest(f *Filter) (res *l7.Response, err error) {
 	return f.Request(&x.Session)
 }
 
-// callInline reports whether the Request phase of a Blocking filter runs on the loop, because
-// it will not block for this request.
+// callInline reports whether the Request phase of a Blocking filter runs on the loop, because the phase will not block
+// for this request.
 func (x *Exchange) callInline(f *Filter) (inline bool) {
 	if f.Inline == nil {
 		return false
@@ -455,8 +456,8 @@ func (x *Exchange) logError() error {
 	return x.Failure
 }
 
-// recoverPanic must be deferred around every phase. It logs a panic in f and stores it in err. It also turns results
-// that would make the engine panic later, such as an unknown pool, into errors.
+// recoverPanic must be deferred around every phase. It logs a panic in f and stores the panic in err. It also sets err
+// if the phase left a result that would make the engine panic later, such as an unknown pool.
 func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 	if r := recover(); r != nil {
 		e := x.Thread.ReportPanic(f.Name, phase, r)
@@ -469,8 +470,8 @@ func (x *Exchange) recoverPanic(f *Filter, phase string, err *error) {
 	}
 }
 
-// restorePool fails a phase that selected a pool that does not exist, and restores the previous pool, because the rest of
-// the engine relies on a valid one.
+// restorePool fails a phase that selected a nonexistent pool. It also restores the previous pool, because the rest of
+// the engine relies on the pool being valid.
 func (x *Exchange) restorePool(f *Filter, err *error) {
 	if *err == nil {
 		name := cmp.Or(x.Session.Pool, new(l7.Pool)).Name
@@ -482,8 +483,9 @@ func (x *Exchange) restorePool(f *Filter, err *error) {
 	}
 }
 
-// UsableError replaces a filter's error if it is, or wraps, a nil pointer, because calling its methods would panic in
-// the event loop. For example, "return nil, check(s)" yields such an error if check returns a nil *l7.Error.
+// UsableError replaces a filter's error if that error is, or wraps, a nil pointer. Calling the methods of such an error
+// would panic in the event loop. For example, "return nil, check(s)" yields such an error if check returns a nil
+// *l7.Error.
 func UsableError(err error) (usable error) {
 	defer func() {
 		if recover() != nil {
@@ -499,8 +501,8 @@ func UsableError(err error) (usable error) {
 
 var errNilPointer = errors.New("its error is a nil pointer, which Go does not count as nil; declare the result as error")
 
-// ReportPanic counts and logs the panic of a filter, and returns it as an error without a status. Call it in the
-// deferred function that has recovered it, on any goroutine.
+// ReportPanic counts and logs a filter's panic, and returns the panic as an error without a status. Call ReportPanic,
+// on any goroutine, from the deferred function that called recover.
 func (t *Thread) ReportPanic(filter, phase string, value any) *l7.Error {
 	t.Tally.FilterPanic(filter)
 	t.Engine.Log.Error("filter panicked", "filter", filter, "phase", phase, "panic", fmt.Sprint(value), "stack", string(debug.Stack()))

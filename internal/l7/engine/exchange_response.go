@@ -78,7 +78,7 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 		if x.Deadline > 0 && !x.pastDeadline() { // an error page may be reporting that very deadline
 			x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
 		}
-		if x.requestPaused { // many clients read only after their upload
+		if x.requestPaused { // many clients read the response only after finishing their upload
 			x.resumeRequestBody()
 		}
 		x.sendInPieces(res.Body)
@@ -182,8 +182,7 @@ func (x *Exchange) applyBackpressure() {
 	}
 }
 
-// Respond sends a response that a filter or the proxy generated. It passes the Response
-// phases first.
+// Respond sends a response that a filter or the proxy generated. The response first passes through the Response phases.
 func (x *Exchange) Respond(res *l7.Response) {
 	if res.Status == 0 {
 		res.Status = 200
@@ -198,7 +197,7 @@ func (x *Exchange) Respond(res *l7.Response) {
 }
 
 // Fail responds with an error. A filter can supply the response in its Fail phase. If a response has already begun,
-// Fail aborts it.
+// Fail aborts that response instead.
 func (x *Exchange) Fail(e *l7.Error) {
 	x.Failure = e
 	if x.responseHeadSent {
@@ -221,7 +220,7 @@ func (x *Exchange) respondWithError() {
 	x.Respond(httpmsg.ErrorResponse(x.Session.Request, x.Failure))
 }
 
-// abort ends a response that has begun, so that the client recognizes it as incomplete.
+// abort ends a response that has begun, in such a way that the client recognises the response as incomplete.
 func (x *Exchange) abort(e *l7.Error) {
 	if !x.endCall(e) {
 		x.Downstream.Abort(e)
@@ -231,10 +230,10 @@ func (x *Exchange) abort(e *l7.Error) {
 
 // acceptsInterim reports whether the client gets an interim response (1xx).
 //
-// A 100 is sent only to clients that sent Expect. Others may discard it (RFC 9110,
-// section 15.2.1), but undici reports it as an error. For all other interim responses the
-// listener's early_hints decides, because some HTTP/1 clients mistake them for the final
-// response: Python's http.client and Java's HttpURLConnection skip only a 100.
+// A 100 is sent only to clients that sent Expect. Other clients may discard a 100 (RFC 9110, section 15.2.1), but
+// undici reports it as an error. For all other interim responses the listener's early_hints decides, because some
+// HTTP/1 clients mistake those responses for the final one: Python's http.client and Java's HttpURLConnection skip only
+// a 100.
 func (x *Exchange) acceptsInterim(status int) bool {
 	req := x.Session.Request
 	if req.Version == l7.HTTP10 {
@@ -265,9 +264,9 @@ func (x *Exchange) callStatus() string {
 	return x.Session.Response.Header.Get("grpc-status")
 }
 
-// endCall ends a gRPC response that has already begun by sending e's status in the trailers, and reports whether that
-// was possible. This is better than resetting the stream, which the client would report as INTERNAL whatever the cause.
-// It is not possible if a filter transforms the body or the client is not reading.
+// endCall ends a gRPC response that has already begun by sending e's status in the trailers. Trailers are better than a
+// stream reset, which the client would report as INTERNAL whatever the cause. endCall returns false if it cannot send
+// them, because a filter transforms the body or the client is not reading.
 func (x *Exchange) endCall(e *l7.Error) bool {
 	req, res := x.Session.Request, x.Session.Response
 	if !grpc.IsCall(req) || !grpc.IsNative(req) || res.Status != 200 || res.Length >= 0 || x.tunnel || x.responsePaused ||

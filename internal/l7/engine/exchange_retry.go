@@ -46,14 +46,14 @@ type attemptHistory struct {
 	hasSession         bool  // a cookie has named the backend of an attempt
 	sessionResponded   bool  // the session's backend sent a status that caused a retry
 	// isolated is set if the backend closed an HTTP/2 connection during this request. The next attempt then gets a
-	// connection to itself.
+	// dedicated connection.
 	isolated     bool
 	pickedAgain  bool  // a filter has selected a backend that was drained or removed
 	fellBackFrom *Pool // the first pool, if the request has gone to its fallback
 
 	// closedIdle is the backend that closed an idle connection just as this request used the connection. A request with
-	// a hash key or a session is retried at the same backend, which sets retriedSameBackend. That retry is not counted,
-	// so the request can still be retried at another backend.
+	// a hash key or a session is then retried at the same backend, and retriedSameBackend is set. That retry is not
+	// counted, so the request can still be retried at another backend.
 	closedIdle         *Backend
 	retriedSameBackend bool
 
@@ -73,7 +73,8 @@ func (h *attemptHistory) failed(e *l7.Error) {
 	h.maybeProcessed = h.maybeProcessed || !httpmsg.IsUnprocessed(e)
 }
 
-// retried records that another attempt follows e. If a reused connection broke, the other idle ones may be broken too.
+// retried records that another attempt follows the failure e. If a reused connection broke, the next attempt gets a new
+// connection, because the other idle connections may be broken too.
 func (h *attemptHistory) retried(e *l7.Error, reused bool) {
 	h.retries++
 	h.needsNewConnection = h.needsNewConnection || reused && e.Failure != l7.FailedTimeout && e.Failure != l7.FailedStatus
@@ -85,9 +86,9 @@ func (x *Exchange) isIdempotent() bool {
 	return slices.Contains(x.Route.retry.methods, x.Session.Request.Method)
 }
 
-// needsReplayBuffer reports whether a retry may have to send the body again. That does not
-// depend on the method if no backend processed the request: an HTTP/2 backend can refuse
-// any stream, and an idle connection can end before the backend reads a byte.
+// needsReplayBuffer reports whether a retry may have to send the body again. A request that no backend processed can be
+// retried whatever its method. For example, an HTTP/2 backend can refuse any stream, and an idle connection can end
+// before the backend reads a byte.
 func (x *Exchange) needsReplayBuffer() bool {
 	on := &x.Route.retry
 	switch {
@@ -106,9 +107,9 @@ func (x *Exchange) attemptsLeft() bool {
 	return x.history.counted(x.Session.Attempt) < x.Route.Config.Retry.Attempts
 }
 
-// attemptFailed starts another attempt if the route allows it, and responds with e if not.
-// A gRPC backend knows the client's deadline and may end the call just before the proxy's
-// own timer does, so the deadline is checked first.
+// attemptFailed starts another attempt if the route allows a retry, and otherwise responds with e. It checks the
+// deadline first, because a gRPC backend knows the client's deadline and may end the call just before the proxy's own
+// timer fires.
 func (x *Exchange) attemptFailed(e *l7.Error) {
 	if x.pastDeadline() && !x.responseHeadSent {
 		x.deadlineExceeded()
@@ -133,8 +134,8 @@ func (x *Exchange) canReplayBody() bool {
 	return x.buffer.fromStart || x.RequestComplete && x.BytesIn == 0
 }
 
-// mayRetry reports whether another attempt may follow the failure e, and counts it in the
-// retry budget. No attempt follows once a response has begun.
+// mayRetry reports whether another attempt may follow the failure e, and counts that attempt in the retry budget. No
+// attempt follows once a response has begun.
 func (x *Exchange) mayRetry(e *l7.Error) bool {
 	if x.Session.Response != nil || !x.canReplayBody() || !x.retriesAfter(e) {
 		return false
@@ -191,9 +192,9 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	return false
 }
 
-// retryStatus discards a response and starts another attempt if the status is in retry.status or a filter rejects it.
-// It reports whether it did so. A response whose head was deferred is never retried, because more events from this
-// attempt may be queued behind it.
+// retryStatus discards a response and starts another attempt if the status is in retry.status or a filter rejects the
+// response. It reports whether another attempt was started. A response whose head was deferred is never retried,
+// because more events from this attempt may be queued behind the head.
 func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	if x.Backend == nil || x.suspension.active || x.headDeferred {
 		return false
@@ -284,8 +285,8 @@ func (x *Exchange) replaceAttempt(e *l7.Error) {
 	x.retryPhases(0, e)
 }
 
-// mayRetryTimeout reports whether the request can be repeated because its response is late.
-// The retry needs another backend, because the same one would not be faster.
+// mayRetryTimeout reports whether the request can be repeated because its response is late. The retry needs another
+// backend, because the same backend would not be faster.
 func (x *Exchange) mayRetryTimeout() bool {
 	return x.hasUntriedBackend() && !x.interimSent && x.isIdempotent()
 }
@@ -305,7 +306,7 @@ func (x *Exchange) responseTimeouts() (wait, extra time.Duration) {
 }
 
 // responseTimedOut handles the expiry of timeout.attempt or timeout.request. After timeout.attempt it starts another
-// attempt. If that is not possible, the current attempt may continue until timeout.request.
+// attempt. If no retry is possible, the current attempt may continue until timeout.request.
 func (x *Exchange) responseTimedOut() {
 	e := &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.UpstreamTimeout, Sent: true, Failure: l7.FailedTimeout}
 	extra := x.extraWait
@@ -330,7 +331,7 @@ func (x *Exchange) retry(e *l7.Error) {
 		x.endAttemptSpan(e)
 	}
 	if !x.pickedByBalancer && x.Backend != nil && len(x.chain.pick) > 0 {
-		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts it as tried
+		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts the backend as tried
 	}
 	x.requestHeadSent = false
 	if h := &x.history; !x.isRoutine(e) || e.Reason == lb.BackendDown {

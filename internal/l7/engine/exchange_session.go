@@ -45,7 +45,8 @@ func (x *Exchange) Pool() *Pool {
 	return x.View.poolOf(x.Session.Pool)
 }
 
-// poolOf returns this snapshot's pool with the same name as p, which a filter selected, or nil.
+// poolOf returns this snapshot's pool with the same name as p, or nil if there is none. p is a pool that a filter
+// selected.
 func (s *Snapshot) poolOf(p *l7.Pool) *Pool {
 	if p == nil {
 		return nil

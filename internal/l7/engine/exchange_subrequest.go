@@ -41,8 +41,8 @@ func (x *Exchange) runSubrequestPhase(i, k int) bool {
 	return true
 }
 
-// sendSubrequest sends s, and calls then with the response or an error. Until then, x is
-// suspended as by Offload, but no goroutine waits.
+// sendSubrequest sends s, and passes the response or an error to the callback then. In the meantime x is suspended as
+// by Offload, but no goroutine waits.
 func (x *Exchange) sendSubrequest(s *stock.Subrequest, then func(*l7.Response, error)) {
 	a := &answer{loop: x.Thread.Loop, then: func(res *l7.Response, err error) { x.resume(res, err, then) }}
 	x.suspension.begin(a.cancel)
@@ -57,7 +57,7 @@ func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, re
 	return then(res, failure)
 }
 
-// startSubrequest sends s without running filters. The result is delivered to a in a later iteration of the loop.
+// startSubrequest sends s without running filters. The answer a receives the result in a later iteration of the loop.
 func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, a *answer) {
 	x.Thread.Start(a, &Internal{
 		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),
@@ -104,7 +104,7 @@ func (a *answer) SendTrailers(l7.Header) { a.complete = true }
 
 func (a *answer) Abort(e *l7.Error) { a.err = e }
 
-// cancel ends the subrequest early: the client is gone, or the response is too long.
+// cancel ends the subrequest early, because the client is gone or the response is too long.
 func (a *answer) cancel() {
 	if a.subrequest != nil {
 		a.subrequest.ClientGone(errUnneeded)

@@ -62,9 +62,8 @@ func (x *Exchange) allowsSilence() bool {
 	return x.Pool() != nil && x.Pool().Config.Protocol == config.GRPC
 }
 
-// requestIdleTimeout is the longest pause between pieces of the request's body. Some
-// clients wait for a part of the response before they send more: gRPC clients with a
-// streaming call, and clients that expect a 100.
+// requestIdleTimeout is the longest pause allowed between pieces of the request body. It allows for clients that wait
+// for a part of the response before they send more: gRPC clients with a streaming call, and clients that expect a 100.
 func (x *Exchange) requestIdleTimeout() time.Duration {
 	t, req := &x.Timeout, x.Session.Request
 	if x.allowsSilence() || x.BytesIn == 0 && !x.interimSent && req.Header.Has("expect") {
@@ -184,8 +183,8 @@ func (x *Exchange) deadlineExceeded() {
 	x.Fail(e)
 }
 
-// If a request expires at a client-supplied deadline that is shorter than shortDeadline, it counts as cancelled.
-// Without this rule, a client could keep backends busy at little cost by sending many such requests.
+// A request counts as cancelled if it expires at a client-supplied deadline shorter than shortDeadline. Without this
+// rule, a client could keep backends busy at little cost by sending many such requests.
 const shortDeadline = time.Second
 
 // partitionGrace is long enough for a 30 s network partition, plus the 30 s that TCP may then wait before it
@@ -228,8 +227,8 @@ const streamSilence = 10 * time.Minute
 const eventStream = "text/event-stream"
 
 // isStream reports whether the response should be treated as a stream. Any response of unknown length may be a stream,
-// because AI model servers also stream JSON and plain text. The rule is stricter for a cache fetch, because other
-// requests may be waiting for it. There, only an event stream counts.
+// because AI model servers also stream JSON and plain text. For a cache fetch only an event stream counts, because
+// other requests may be waiting for the fetch.
 func (x *Exchange) isStream() bool {
 	res := x.Session.Response
 	if res == nil || res.Length >= 0 {

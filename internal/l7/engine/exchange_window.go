@@ -107,7 +107,7 @@ func (w *windows) reserved() int64 {
 }
 
 // followUpload tracks a request that has arrived completely but is still partly buffered for the backend. The buffered
-// part can be as large as the enlarged window. Until the backend has read it all, followUpload keeps restarting
+// part can be as large as the enlarged window. Until the backend has read that part, followUpload keeps restarting
 // timeout.request and shrinks the reservation. If the backend reads nothing, the backend connection's own timeout
 // applies.
 func (x *Exchange) followUpload() {

@@ -25,8 +25,8 @@ type Filter struct {
 	Skipped   bool             // this is only a placeholder for a filter that does not apply to the request
 }
 
-// Chain holds a route's filters and, for each phase, the list of filters that implement it. A phase that no filter
-// implements costs only a length check.
+// Chain holds a route's filters and, for each phase, the list of filters that implement that phase. A phase that no
+// filter implements costs only a length check.
 type Chain struct {
 	Filters []Filter
 

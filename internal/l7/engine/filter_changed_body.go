@@ -7,10 +7,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A backend's response head describes the body that the backend sent. When a
-// ResponseBody phase changes that body, the fields below would be wrong, and GET,
-// HEAD and 304 must agree on what replaces them (RFC 9110 sections 8.6, 9.3.2 and
-// 15.4.5).
+// A backend's response head describes the body that the backend sent. When a ResponseBody phase changes that body, the
+// header fields that describe it become wrong. The responses to GET and HEAD, and a 304, must all correct those fields
+// in the same way (RFC 9110 sections 8.6, 9.3.2 and 15.4.5).
 
 // describeBody corrects the head of a response if a filter changes its body.
 func (x *Exchange) describeBody(res *l7.Response, end bool) {
@@ -30,7 +29,7 @@ func (x *Exchange) mayBeEmpty(res *l7.Response) bool {
 }
 
 // sendDelayedHead runs the Response phases for a head that was held back. It reports whether the body should be sent
-// next, which is not the case if it is empty or a filter failed.
+// next, which is not the case if the body is empty or a filter failed.
 func (x *Exchange) sendDelayedHead(empty bool) bool {
 	x.headDelayed = false
 	if empty {

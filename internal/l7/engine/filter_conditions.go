@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A request that skips some filters gets a variant of the chain in which empty placeholders replace them. Conditions
-// are thus evaluated only once, and a filter runs either all of its phases or none. See
+// A request that skips some filters gets a variant of the chain in which empty placeholders replace the skipped
+// filters. Conditions are thus evaluated only once, and a filter runs either all of its phases or none. See
 // docs/decisions/0092-conditions-of-filters.md.
 
 // selectFilters returns the chain without the filters that the request skips. If it returns an error, the request must
@@ -83,7 +83,7 @@ func (c *Chain) without(skipped uint64) *Chain {
 	if len(*known) < maxVariants {
 		more := maps.Clone(*known)
 		more[skipped] = variant
-		c.variants.known.CompareAndSwap(known, &more) // if another thread was faster, a later request adds it
+		c.variants.known.CompareAndSwap(known, &more) // if another thread was faster, a later request adds this variant
 	}
 	return variant
 }

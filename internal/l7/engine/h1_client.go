@@ -19,8 +19,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// ClientH1 is an HTTP/1 connection to a backend. It is the upstream of an exchange while it
-// serves a request. Between requests it is in the idle list of its endpoint.
+// ClientH1 is an HTTP/1 connection to a backend. While serving a request, the connection is the upstream of an
+// exchange. Between requests it is in the idle list of its endpoint.
 type ClientH1 struct {
 	Conn      loop.Conn
 	Transport loop.Transport // &Conn, or TLS over it
@@ -36,7 +36,7 @@ type ClientH1 struct {
 	idleAfterTLS bool // return to the pool as soon as TLS has nothing left to do
 	use          connectionUse
 	longLived    bool      // the connection counts in Endpoint.LongLived
-	share        quota.Use // the permit that counts it among its client's long-lived connections
+	share        quota.Use // the permit that counts this connection among its client's long-lived connections
 
 	OpenedAt, idleSince time.Duration // loop time
 	MaxAge              time.Duration
@@ -58,8 +58,8 @@ const (
 	clientClosed
 )
 
-// responseState is what a ClientH1 needs while it serves a request. The exchange owns it,
-// because the response points into its buffers.
+// responseState holds the state that a ClientH1 needs while serving a request. The exchange owns this state, because
+// the response points into the buffers here.
 type responseState struct {
 	head     []byte // the raw head, into which the parser's strings point
 	parser   h1.Response
@@ -342,8 +342,8 @@ func (c *ClientH1) readHead(p []byte) []byte {
 	return nil
 }
 
-// finishHead handles a complete head. rest holds the bytes that followed it, and finishHead returns those that it did
-// not consume.
+// finishHead handles a complete head. rest holds the bytes that followed the head, and finishHead returns the
+// unconsumed part of rest.
 func (c *ClientH1) finishHead(rest []byte) []byte {
 	res := c.res
 	r := &res.parser
@@ -429,9 +429,9 @@ func (c *ClientH1) readBody(p []byte) []byte {
 	return nil
 }
 
-// finishResponse ends a complete response. It returns the connection to the pool before it calls deliver, so that the
-// next request can use it. If surplus is set, unexpected bytes followed the response, and the connection is closed
-// instead.
+// finishResponse ends a complete response. It returns the connection to the pool before calling deliver, so that the
+// next request can use the connection. If surplus is set, unexpected bytes followed the response, and the connection is
+// closed instead.
 func (c *ClientH1) finishResponse(surplus bool, deliver func(*Exchange)) {
 	x, res := c.exchange, c.res
 	c.afterHEAD = res.method == "HEAD" && res.parser.Length != 0
@@ -486,8 +486,8 @@ func (c *ClientH1) surelyOpen(now time.Duration) bool {
 	return c.keepAliveTimeout == 0 || now-c.idleSince < c.surelyOpenFor()
 }
 
-// surelyOpenFor returns how long an idle connection can be used if the backend announced a
-// timeout. The margin of a second covers the time that a request needs to arrive there.
+// surelyOpenFor returns how long an idle connection can be used if the backend announced a timeout. A one-second margin
+// covers the time that a request needs to reach the backend.
 func (c *ClientH1) surelyOpenFor() time.Duration {
 	return max(c.keepAliveTimeout-time.Second, c.keepAliveTimeout/2)
 }
@@ -530,7 +530,7 @@ func (c *ClientH1) Ended(err error) {
 	}
 }
 
-// bodyEnded handles a connection that closed during the response body: it either completes the body or reports a
+// bodyEnded handles a connection that closed during the response body, by either completing the body or reporting a
 // truncation. If a response has neither a length nor chunks, a TLS connection must end with close_notify, because an
 // attacker can forge a FIN.
 func (c *ClientH1) bodyEnded(err error) {
@@ -583,7 +583,7 @@ func (c *ClientH1) Watched() {
 		return
 	}
 	if c.Endpoint.secure != nil {
-		c.unwatch() // read it first: it may only be a session ticket
+		c.unwatch() // read the input first, because it may be only a session ticket
 		c.returnToPool()
 		return
 	}

@@ -16,9 +16,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// clientH2 is an HTTP/2 connection to a backend. It belongs to one loop, which sends as
-// many concurrent requests over it as the backend allows. More requests open another
-// connection.
+// clientH2 is an HTTP/2 connection to a backend. The connection belongs to one loop, and carries as many concurrent
+// requests as the backend allows. Further requests open another connection.
 type clientH2 struct {
 	socket    loop.Conn
 	transport loop.Transport // &socket, or TLS over it
@@ -54,17 +53,16 @@ type clientH2 struct {
 	readByPeer uint64
 }
 
-// clientWindow is the receive window of the connection. It is large enough not to limit
-// anything, as in Go's transport: each stream has its own window, and a client that does
-// not read must not stop the other streams.
+// clientWindow is the receive window of the connection. As in Go's transport, it is too large ever to limit anything,
+// so that a client that does not read cannot stop the other streams. Each stream is limited by its own window.
 const clientWindow = 1 << 30
 
 // maxPendingH2 is how many requests may wait for a new connection.
 const maxPendingH2 = 100
 
-// maxSharedStreams is how many requests share a connection as long as another connection may be opened. During an
-// upgrade, all clients that share a connection are handed over together. The more clients there are, the longer each
-// one pauses.
+// maxSharedStreams is how many requests share a connection as long as another connection may be opened. The limit
+// exists because during an upgrade all clients that share a connection are handed over together, and the more clients
+// there are, the longer each one pauses.
 const maxSharedStreams = 100
 
 // groupH2 holds one thread's connections to one backend.
@@ -100,7 +98,7 @@ func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) 
 // serverName, see connectionScope.
 func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
 	g := t.groupH2(e)
-	var full *clientH2 // a last resort: it is crowded or the backend is not reading it, so a new request would wait
+	var full *clientH2 // a last resort: a new request would wait on this connection, which is crowded or not being read
 	for _, c := range g.conns {
 		switch {
 		case c.serverName != serverName, c.freeStreams() <= 0:
@@ -127,8 +125,8 @@ func (t *Thread) connectionH2(e *Endpoint, limits *config.PoolLimits, serverName
 }
 
 // evictH2 makes room before a connection is opened for serverName. If e is at its limit, or the thread already has its
-// share of idle connections, it closes the longest-idle connection for a different name. This stops clients from using
-// up e's connections by asking for many names.
+// share of idle connections, evictH2 closes the longest-idle connection for a different name. This stops clients from
+// using up e's connections by asking for many names.
 func (t *Thread) evictH2(e *Endpoint, limits *config.PoolLimits, serverName string) {
 	g := t.H2.groups[e]
 	if serverName == "" || g == nil {
@@ -196,9 +194,9 @@ func (c *clientH2) freeStreams() int {
 	return free
 }
 
-// learnRequestLimit learns after how many requests the backend closes a connection. nginx does that
-// (keepalive_requests), and refuses all streams beyond the limit. The limit is set when two connections in a row end
-// after the same number of requests, and removed when a connection outlives it.
+// learnRequestLimit learns after how many requests the backend closes a connection. nginx has such a limit
+// (keepalive_requests), and refuses all streams beyond it. The learnt limit is set when two connections in a row end
+// after the same number of requests, and removed when a connection serves more.
 func (c *clientH2) learnRequestLimit() {
 	e, taken := c.endpoint, int32(c.conn.Processed())
 	switch {
@@ -228,8 +226,8 @@ func (c *clientH2) Connected(err error) {
 	}
 }
 
-// startH2 begins HTTP/2 on a connected transport. Requests wait for the backend's SETTINGS,
-// which limit the number of streams: one round trip per connection avoids refused streams.
+// startH2 begins HTTP/2 on a connected transport. Requests wait for the backend's SETTINGS, which limit the number of
+// streams. The wait costs one round trip per connection, but avoids refused streams.
 func (c *clientH2) startH2() {
 	limits := &c.thread.Engine.View.Load().Config.Limits
 	c.conn = h2.New(&h2.Config{
@@ -282,8 +280,7 @@ func (c *clientH2) startTLS() {
 	})
 }
 
-// failConnect ends a connection that was not established, with all requests that wait for
-// it.
+// failConnect ends a connection that was not established, and fails all requests that were waiting for the connection.
 func (c *clientH2) failConnect(e *l7.Error) {
 	if len(c.pending) == 0 && e.Source == l7.FromUpstream {
 		c.endpoint.Reachability.prewarmFailures.Add(1)
@@ -326,7 +323,7 @@ func (c *clientH2) Received(p []byte) {
 	case c.conn.SettingsReceived():
 		c.startPending()
 	}
-	c.scheduleFlush() // flush closes the connection if it is Done
+	c.scheduleFlush() // flush closes the connection if conn is Done
 }
 
 // Writable implements loop.User.
@@ -410,9 +407,8 @@ func (c *clientH2) setTimer() {
 // errPingTimeout ends a connection whose backend does not respond to a PING.
 var errPingTimeout = errors.New("backend does not respond to PING")
 
-// Expired implements loop.Expirer. It closes a connection that was not established in time,
-// because all new requests would wait for it. On an established one it enforces the
-// timeouts.
+// Expired implements loop.Expirer. It closes a connection that was not established in time, because all new requests
+// would wait for that connection. On an established connection, Expired enforces the timeouts.
 func (c *clientH2) Expired(*loop.Timer) {
 	if !c.settingsReceived {
 		c.failConnect(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
@@ -445,17 +441,17 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	return true
 }
 
-// probe sends a PING when a request ends without a response and nothing has arrived since sentAt, when the request was
-// sent. This detects a connection that a firewall has dropped. checkAlive can miss such a connection if deadlines are
-// short, because it only checks while a stream is open.
+// probe sends a PING when a request ends without a response and nothing has arrived since the request was sent at
+// sentAt. The PING detects a connection that a firewall has dropped. checkAlive only checks while a stream is open, so
+// it can miss such a connection if deadlines are short.
 func (c *clientH2) probe(sentAt time.Duration) {
 	if now := c.thread.Loop.Now(); !c.closed && c.lastReceived <= sentAt && now-c.lastReceived >= minProbeSilence && !c.awaitsPong() {
 		c.ping(now)
 	}
 }
 
-// minProbeSilence is how long the connection must have been silent before probe sends a PING. It stops clients that
-// cancel at once from causing many PINGs.
+// minProbeSilence is how long the connection must have been silent before probe sends a PING. Without this minimum,
+// clients that cancel at once could cause many PINGs.
 const minProbeSilence = 500 * time.Millisecond
 
 func (c *clientH2) ping(now time.Duration) {
@@ -503,8 +499,8 @@ func (c *clientH2) close() {
 	}
 }
 
-// unregister removes the connection from the counters and lists. It reports false if that
-// was done before.
+// unregister removes the connection from the counters and lists. It returns false if the connection was already
+// removed.
 func (c *clientH2) unregister() bool {
 	if c.closed {
 		return false
@@ -522,8 +518,8 @@ func (c *clientH2) unregister() bool {
 	return true
 }
 
-// A gRPC server closes a connection if it gets four PINGs without having sent a response frame in between. PINGs that
-// are 5 minutes apart do not count (gRFC A8).
+// A gRPC server closes a connection after receiving four PINGs without having sent a response frame in between. PINGs
+// that are 5 minutes apart do not count (gRFC A8).
 const (
 	maxQuickPings    = 3
 	slowPingInterval = 310 * time.Second

@@ -89,7 +89,7 @@ func (r *RequestH2) detach() *Exchange {
 	return x
 }
 
-// recycle returns the request to the free list if nothing refers to it.
+// recycle returns the request to the free list if nothing refers to the request any more.
 func (r *RequestH2) recycle() {
 	if r.exchange != nil || r.stream != nil || r.failure != nil {
 		return
@@ -106,7 +106,7 @@ func (r *RequestH2) unlink() {
 	r.Client.streamEnded()
 }
 
-// pendingH2 refers to a request that is waiting for a connection. It records the serial number because starting one
+// pendingH2 refers to a request that is waiting for a connection. The serial number is recorded because starting one
 // pending request can end others, whose structs are then reused for new requests.
 type pendingH2 struct {
 	request *RequestH2
@@ -244,8 +244,8 @@ func (c *clientH2) removePending(r *RequestH2) {
 	if i := slices.Index(c.pending, pendingH2{r, r.serial}); i >= 0 {
 		c.pending = slices.Delete(c.pending, i, i+1)
 	}
-	// If the backend is another node, keep connecting. Requests to a node give up so soon that a slow handshake would
-	// never finish if it ended with them.
+	// If the backend is another node, keep connecting. Requests to a node give up very soon, so a slow handshake would
+	// never finish if it were aborted together with the requests.
 	if len(c.pending) == 0 && c.endpoint.Key.node == "" {
 		c.close()
 	}
@@ -277,7 +277,7 @@ func (r *RequestH2) finishResponse(deliver func(*Exchange)) {
 	r.recycle()
 }
 
-// closeError returns the error of a stream that ended before its response did.
+// closeError returns the error for a stream that ended before the response was complete.
 func (r *RequestH2) closeError(err error) *l7.Error {
 	e := &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamReset, Sent: true, Err: err}
 	var stream *h2.StreamError
@@ -311,10 +311,10 @@ func (r *RequestH2) closeError(err error) *l7.Error {
 	return e
 }
 
-// WebSockets over HTTP/2 use an extended CONNECT (RFC 8441), which needs neither
-// Sec-WebSocket-Key nor Sec-WebSocket-Accept. The exchange supports Upgrade only, so this
-// file translates on both sides, and adds the key of RFC 6455 where the peer needs one.
-// Some clients, undici among them, send a key over HTTP/2 and check the response to it.
+// WebSockets over HTTP/2 use an extended CONNECT (RFC 8441), which needs neither Sec-WebSocket-Key nor
+// Sec-WebSocket-Accept. The exchange supports only Upgrade, so this file translates on both sides, and adds the RFC
+// 6455 key where the peer needs one. Some clients, undici among them, send a key even over HTTP/2 and check the
+// response against that key.
 
 // writeConnect writes the head of an extended CONNECT.
 func (r *RequestH2) writeConnect(req *l7.Request) {

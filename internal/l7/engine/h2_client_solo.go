@@ -12,9 +12,9 @@ import (
 // Some backends close an HTTP/2 connection, with all requests on it, if one request's head is longer than they accept.
 // So a request with a long head gets a connection to itself, until the backend has responded to a head of that length.
 //
-// If a shared connection ends with requests on it, each of them is retried on its own connection. If that connection
-// ends as well, the request is probably the cause. It is not retried again, because it would also end the next
-// backend's connections.
+// If a shared connection ends with requests on it, each request is retried on a dedicated connection. If the dedicated
+// connection ends as well, its request is probably the cause. That request is not retried again, because it would also
+// end the next backend's connections.
 
 // dialSoloH2 opens a connection to e for one request.
 func (t *Thread) dialSoloH2(e *Endpoint, limits *config.PoolLimits, serverName string) (*clientH2, *l7.Error) {
@@ -48,8 +48,8 @@ func closedByFault(err error) bool {
 	return err != nil
 }
 
-// isolate handles a request that may have caused its connection to close, by giving its next attempt a connection to
-// itself.
+// isolate gives the request's next attempt a dedicated connection, because the request may have caused this connection
+// to close.
 func (c *clientH2) isolate(x *Exchange, e *l7.Error) {
 	c.endpoint.longestAccepted.suspect(httpmsg.HeadWeight(&x.UpstreamRequest), c.thread.Loop.Now())
 	if c.Solo {

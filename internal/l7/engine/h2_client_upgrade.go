@@ -9,9 +9,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// HTTP/2 has no Upgrade header. It carries a WebSocket only if the backend announces extended CONNECT (RFC 8441), and
-// other protocols, such as the SPDY of kubectl exec, not at all. Most servers also speak HTTP/1.1 on the same port, so
-// such a request gets an HTTP/1.1 connection of its own.
+// HTTP/2 has no Upgrade header. HTTP/2 can carry a WebSocket only if the backend announces extended CONNECT (RFC 8441),
+// and cannot carry other protocols, such as the SPDY of kubectl exec. Most servers also speak HTTP/1.1 on the same
+// port, so such a request gets an HTTP/1.1 connection of its own.
 
 // needsHTTP1 reports whether the attempt has an HTTP/2 connection that cannot carry the upgrade which the client requests.
 func (x *Exchange) needsHTTP1() bool {
@@ -20,7 +20,7 @@ func (x *Exchange) needsHTTP1() bool {
 	switch {
 	case !isH2, protocol == "", x.history.lacksHTTP1, r.Client.endpoint.Key.Protocol != config.HTTP2:
 		return false
-	case strings.HasPrefix(protocol, "TLS/"): // some clients offer this in every request (RFC 2817), and do not depend on it
+	case strings.HasPrefix(protocol, "TLS/"): // some clients offer a TLS upgrade in every request (RFC 2817), but do not depend on it
 		return false
 	}
 	return !r.Client.conn.ExtendedConnect() || !httpfield.EqualFold(protocol, "websocket")
@@ -36,8 +36,8 @@ func (x *Exchange) switchToHTTP1() {
 }
 
 // upgradeError adjusts the error of an attempt made after switchToHTTP1, so that the backend is not blamed. A backend
-// that speaks only HTTP/2 is healthy, and a client must not be able to eject it by asking for upgrades. If it is safe,
-// the request is repeated without the upgrade.
+// that speaks only HTTP/2 is healthy, and a client must not be able to get the backend ejected by asking for upgrades.
+// If a retry is safe, the request is repeated without the upgrade.
 func (x *Exchange) upgradeError(e *l7.Error) *l7.Error {
 	if x.load.hasHead || e.Reason != lb.UpstreamTLS && e.Reason != lb.UpstreamProtocol && e.Reason != lb.UpstreamReset {
 		return e

@@ -33,10 +33,11 @@ type TimeoutsH2 struct {
 	GoawayDelay time.Duration
 	// EndDelay is the longest that the end of a response is held back during a drain.
 	EndDelay time.Duration
-	// Priority is how long a stream may be held back by its priority before it gets an equal share, in HTTP/3 too.
-	// Backends abort a response that makes hardly any progress.
+	// Priority is how long an HTTP/2 or HTTP/3 stream may be held back by its priority before getting an equal share.
+	// The time is limited because backends abort a response that makes hardly any progress.
 	Priority time.Duration
-	// PingAfter is how long a backend may be silent before it gets a PING, and also how long it then has to reply.
+	// PingAfter is how long a backend may be silent before it gets a PING, and also how much time the backend then has
+	// to reply.
 	PingAfter time.Duration
 }
 
@@ -54,8 +55,8 @@ var DefaultTimeoutsH2 = TimeoutsH2{
 // WriteAheadH2 is the number of bytes in the transport's buffer at which flush stops writing.
 const WriteAheadH2 = 64 << 10
 
-// WriteH2 is like conn.Write for a connection on tr, but passes a large piece straight to tr, so that it is copied only
-// once and needs one system call. The caller must flush conn, as after Write.
+// WriteH2 is like conn.Write for a connection on tr, but passes a large piece straight to tr. The piece is then copied
+// only once and needs one system call. The caller must flush conn, as after Write.
 func (t *Thread) WriteH2(tr loop.Transport, conn *h2.Conn, s *h2.Stream, p []byte, end bool) {
 	if len(p) < 2*LargeRead || len(p) > loop.MaxIO || tr.Blocked() || tr.Buffered() >= WriteAheadH2 {
 		conn.Write(s, p, end)

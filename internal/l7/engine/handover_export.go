@@ -12,10 +12,10 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 )
 
-// An exchange is handed to another process in three steps, all in one loop iteration: Export reads its state,
-// BackendConn.Export detaches its connection, and Leave ends it here. The caller completes each step for the whole
-// group before it starts the next. Only the last step frees backend permits, so no waiting request can start on a
-// connection that is about to move.
+// An exchange is handed to another process in three steps, all in one loop iteration: Export reads the exchange's
+// state, BackendConn.Export detaches the backend connection, and Leave ends the exchange in this process. The caller
+// completes each step for the whole group before starting the next. Only the last step frees backend permits, so no
+// waiting request can start on a connection that is about to move.
 
 // BackendConn is a connection to a backend that carries exchanges.
 type BackendConn interface {

@@ -43,8 +43,8 @@ func (v *View) Place(s *handover.Exchange, req *l7.Request) (Place, error) {
 	if l == nil || l.Index == nil {
 		return p, fmt.Errorf("no listener %q with routes", req.Listener)
 	}
-	// Only a fallback: filters may have changed the request since it was routed, and a reload may have changed the
-	// routes.
+	// This route is only a fallback, because filters may have changed the request since it was routed, and a reload may
+	// have changed the routes.
 	r, _ := probe.selectRoute(l)
 	isSame := func(r *Route) bool {
 		return r != nil && r.rule != nil && r.rule.IsOn(req.Listener) && config.MatchKey(r.Config.Match) == s.Route.Match
@@ -147,7 +147,7 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 
 func (x *Exchange) importTimes(t *handover.Times) {
 	now := x.Thread.Loop.Now()
-	start := now - t.Age // it may precede the start of the loop
+	start := now - t.Age // may be earlier than the start of the loop
 	x.Session.Start, x.StartedAt, x.progressAt, x.extraWait = t.Start, start, now, t.Extra
 	x.dispatchedAt, x.attemptedAt, x.requestSentAt, x.respondedAt = start+t.Dispatched, start+t.Attempted, start+t.Sent, start+t.Responded
 	if t.Deadline > 0 {
@@ -166,9 +166,9 @@ func (x *Exchange) importTimes(t *handover.Times) {
 	}
 }
 
-// ImportBackend continues a handed-over backend connection. all lists the connection's exchanges, and states[i] is the
-// exported state of all[i]. The connection closes once the exchanges have ended, because the settings with which it was
-// opened are unknown.
+// ImportBackend continues a handed-over backend connection. The slice all lists the connection's exchanges, and
+// states[i] is the exported state of all[i]. The connection closes once the exchanges have ended, because the settings
+// with which it was opened are unknown.
 func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*handover.Exchange) {
 	b := all[0].Backend
 	b.Endpoint.Open.Add(1)
@@ -229,7 +229,7 @@ func (t *Thread) importH1(s *handover.Backend, x *Exchange, state *handover.Exch
 // Resume restarts the exchange once both of its sides have been imported.
 func (x *Exchange) Resume(s *handover.Exchange) {
 	if !x.responseHeadSent {
-		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts it as tried
+		x.pickMatching(func(b *Backend) bool { return b == x.Backend }) // counts the backend as tried
 		x.BuildUpstreamRequest()
 		_ = x.EditUpstreamRequest(len(x.chain.Filters)) // only to rebuild the filters' Locals; the backend already has the request
 	}
@@ -244,8 +244,7 @@ func (x *Exchange) Resume(s *handover.Exchange) {
 	x.replayEvents(x.Serial, nil)
 }
 
-// CloseForbidden ends the imported requests and connections whose backends were fenced or disabled while they were in
-// transit.
+// CloseForbidden ends the imported requests and connections whose backends were fenced or disabled during the handover.
 func (t *Thread) CloseForbidden(arrived []*Backend) {
 	v := t.Engine.View.Load()
 	if slices.ContainsFunc(arrived, func(b *Backend) bool { return v.fenced[b.ID()] != "" }) {

@@ -41,7 +41,7 @@ func (t *Thread) recycle(x *Exchange) {
 	t.exchanges.Put(x)
 }
 
-// Spoils reports whether the memory of each request is overwritten at its end.
+// Spoils reports whether the memory of each request is overwritten when the request ends.
 func (t *Thread) Spoils() bool { return freelist.Poison || t.Engine.options.Spoil }
 
 // maxKeptForwarded is the largest Exchange.forwardedText that is reused, in bytes.
@@ -68,8 +68,8 @@ func (x *Exchange) Reset() {
 	x.Session, x.UpstreamRequest.Header, x.responseH2.Header, x.forwardedText, x.history.tried = session, header, fields, text, tried
 }
 
-// spoil overwrites the memory that x lent to filters and to the proxy, so that tests find code that
-// keeps it.
+// spoil overwrites the memory that x lent to filters and to the proxy, so that tests find code that still uses this
+// memory.
 func (x *Exchange) spoil() {
 	httpmsg.SpoilFields(x.UpstreamRequest.Header)
 	httpmsg.SpoilFields(x.responseH2.Header)

@@ -14,7 +14,7 @@ import (
 // the hop-by-hop fields.
 func (x *Exchange) receive(req *l7.Request) {
 	x.register(req, x.Thread.Engine.View.Load())
-	if x.kind != KindPeer { // a peer node has already cleaned the request, and its filters have set their fields
+	if x.kind != KindPeer { // the peer node has already cleaned the request, and the filters there have set their fields
 		req.Header = x.View.Cleaner.Head(req.Listener, req.Client.Addr(), req.Header)
 		x.client = x.Session.Client()
 	}

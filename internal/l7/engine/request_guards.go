@@ -6,12 +6,12 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// guards lists header fields that some backends trust because a filter sets them, but that clients legitimately send to
-// other backends, such as Authorization. These fields cannot be removed before routing, so they are removed depending
-// on where the request goes.
+// guards lists header fields, such as Authorization, that some backends trust because a filter sets them. Clients
+// legitimately send the same fields to other backends. So the fields cannot be removed before routing, and are removed
+// depending on where the request goes.
 type guards struct {
-	byAddress map[string][]string // maps a backend address, in any pool, to the fields that it trusts
-	byPool    map[string][]string // maps a pool name to the fields trusted by any backend in it or its fallbacks
+	byAddress map[string][]string // maps a backend address, in any pool, to the fields that the backend trusts
+	byPool    map[string][]string // maps a pool name to the fields trusted by any backend in that pool or its fallbacks
 }
 
 // withoutGuarded removes, in place, the client-supplied fields that this attempt's backend would trust.

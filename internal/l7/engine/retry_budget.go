@@ -41,8 +41,8 @@ func (r *windowRetries) against(network netip.Addr) int64 {
 	return r.total - r.byNetwork[r.largest]
 }
 
-// currentWindow returns the number of the window at now, and resets the counters when it
-// begins. A thread whose clock is slightly behind still counts in the last window.
+// currentWindow returns the number of the window at now, and resets the counters when a new window begins. A thread
+// whose clock is slightly behind still counts in the last window.
 func (b *RetryBudget) currentWindow(now time.Duration) int64 {
 	w := int64(now / budgetWindow) // the clocks of all loops start at the same time
 	if old := b.window.Load(); old < w && b.window.CompareAndSwap(old, w) {
@@ -76,9 +76,9 @@ func (b *RetryBudget) retry(now time.Duration, network netip.Addr, share float64
 	return true
 }
 
-// attemptBatches holds, for each thread, the first attempts that it has not yet added to their RetryBudget. Batching
-// keeps requests from writing to a counter that threads share. The batches are collected before a retry is rejected.
-// Create it with make and the number of threads.
+// attemptBatches holds, for each thread, the first attempts that the thread has not yet added to a RetryBudget.
+// Batching keeps requests from writing to a counter that threads share. The batches are collected before a retry is
+// rejected. Create the slice with make, with one element per thread.
 type attemptBatches []struct {
 	mu    sync.Mutex // guards pools
 	pools [batchPools]uncounted

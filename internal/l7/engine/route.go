@@ -67,9 +67,9 @@ func (v *View) selectPool(r *Route, random uint64) *Pool {
 }
 
 // selectRoute returns the request's route on a listener, or nil if none matches. It returns an error if the request is
-// ambiguous, so that a backend could interpret it as belonging to a different route.
+// ambiguous, meaning that a backend could interpret the request as belonging to a different route.
 func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
-	if l == nil || l.Index == nil { // a reload has removed the listener of an open connection, or given it another protocol
+	if l == nil || l.Index == nil { // since the connection was opened, a reload has removed the listener or changed its protocol
 		return nil, nil
 	}
 	if x.Authority.Name == "" {
@@ -86,7 +86,7 @@ func (x *Exchange) selectRoute(l *Listener) (*Route, error) {
 type Common struct {
 	// Unrouted is the route for requests that match no configured route. It holds the listener's filters and timeouts.
 	Unrouted *Route
-	// rejecting holds the subset of the filters that runs for a request rejected before its route is known.
+	// rejecting holds the filters that run for a request that is rejected before its route is known.
 	rejecting *Chain
 	// joined maps the chain of each route that has filters to a copy of that route with the listener's filters in
 	// front.
@@ -164,8 +164,9 @@ func (s *Snapshot) splitsFor(shares map[string]float64) map[string][]Split {
 	return all
 }
 
-// recordCanary counts a request on a canary route, if it was sent to the canary or the stable pool. If the client
-// abandoned the request, the time that it waited counts as the latency. So a pool that hangs shows up as slow.
+// recordCanary counts a request on a canary route, if the request was sent to the canary or the stable pool. If the
+// client abandoned the request, the time that the client waited counts as the latency. So a pool that hangs shows up as
+// slow.
 func (t *Thread) recordCanary(x *Exchange) {
 	s, p := &x.Session, x.Route.Config.Promote
 	if x.kind == KindSubrequest || x.dispatchedAt == 0 || s.Pool == nil {

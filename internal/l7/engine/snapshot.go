@@ -50,8 +50,8 @@ type Listener struct {
 	Index  *route.Table  // the route table; nil if the protocol has no routes
 	Common *Common       // nil if the listener has no filters or timeouts of its own
 	Secure *certs.Server // nil without TLS
-	// Pool is the default destination on a tcp or tls listener. It gets the connections whose server name selects no
-	// other pool.
+	// Pool is the default destination on a tcp or tls listener. This pool gets the connections whose server name
+	// selects no other pool.
 	Pool *Pool
 
 	// Serve handles the requests of other nodes in place of routes. It is nil on listeners for clients.
@@ -76,8 +76,8 @@ func LimitsOf(c *config.Config) h1.Limits {
 	return h1.Limits{Head: int(c.Limits.Head), URI: int(c.Limits.URI), Fields: c.Limits.Fields, Keep: c.ProxyHeaders.Keeps}
 }
 
-// buildPool compiles a pool. It returns the running pool instead if neither its configuration nor its files have
-// changed.
+// buildPool compiles a pool. If neither the pool's configuration nor its files have changed, the running pool is
+// returned instead.
 func (en *Engine) buildPool(c *config.Pool, index int, r *certs.Files) (*Pool, error) {
 	pool := &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, Index: index, poolState: en.poolState(c)}
 	if c.Protocol != config.GRPC && c.Check != nil && c.Check.HTTP != "" {
@@ -162,8 +162,8 @@ func (en *Engine) poolState(c *config.Pool) *poolState {
 }
 
 // isMisdirected reports whether the request is for a host that the listener passes through without decrypting. A
-// browser may send such a request on a connection that it opened to another host, if the certificate is valid for both
-// hosts (RFC 9113, section 9.1.1). After a 421, the browser opens a new connection.
+// browser may send such a request on an existing connection to another host, if the certificate is valid for both hosts
+// (RFC 9113, section 9.1.1). After a 421, the browser opens a new connection.
 func (l *Listener) isMisdirected(host string) bool {
 	return l != nil && l.Config.Passthrough != nil && l.Config.PassthroughFor(host) != ""
 }

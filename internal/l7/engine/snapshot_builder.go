@@ -19,16 +19,16 @@ import (
 type SnapshotBuilder struct {
 	Engine  *Engine
 	Filters map[string]stock.Builder // keyed by the filter's name in the configuration
-	// Folder returns the filter that serves a route's files. It comes last in the route's chain.
+	// Folder returns the filter that serves a route's files. That filter comes last in the route's chain.
 	Folder func(*config.Route, *slog.Logger) l7.Filter
 	Stages []StageBuilder
 	// ClusterSecret makes the keys of filters with Rate the same on all nodes, see quota.Table.Counts.
 	ClusterSecret func() *[32]byte
 }
 
-// StageBuilder builds one kind of stage, such as the cache. It returns the stage for a route's filter at index at, or
-// nil if that filter does not need this kind. Stages are built from the last filter to the first, so the filters after
-// index at already have theirs.
+// StageBuilder builds one kind of stage, such as the cache. It returns the stage for filters[at], or nil if that filter
+// does not need this kind. Stages are built from the last filter to the first, so the later filters already have their
+// stages.
 type StageBuilder func(c *config.Config, r *config.Route, filters []Filter, at int, files *certs.Files) (Stage, error)
 
 // Prepare builds a configuration for Commit. files holds the contents of all files that cfg names, and gen is the

@@ -7,8 +7,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/httpfield"
 )
 
-// newGuards finds the backends that need guarding: a filter in front of them sets a field that clients may also send.
-// It returns nil if there are none.
+// newGuards finds the backends that need guarding, because a filter in front of them sets a field that clients may also
+// send. It returns nil if there are no such backends.
 func newGuards(s *Snapshot) *guards {
 	guarded := guardedPools(s)
 	if len(guarded) == 0 {
@@ -21,7 +21,7 @@ func newGuards(s *Snapshot) *guards {
 		}
 	}
 	for pool := range s.ByName {
-		g.byPool[pool] = slices.Clone(guarded[pool]) // a filter may pick backends that it does not list
+		g.byPool[pool] = slices.Clone(guarded[pool]) // a filter may pick backends that the pool does not list
 		for address := range addressesOf(s, pool) {
 			g.byPool[pool] = httpfield.Union(g.byPool[pool], g.byAddress[address])
 		}

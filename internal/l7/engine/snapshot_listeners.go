@@ -13,8 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/stock"
 )
 
-// A listener's filters are built once, and act as if each of its routes began with them. A route without filters uses
-// the listener's chain, so it needs no extra memory. A route with filters gets a chain that contains both sets.
+// A listener's filters are built once, and act as if they came first in each of the listener's routes. A route without
+// filters uses the listener's chain, and so needs no extra memory. A route with filters gets a chain that contains both
+// sets.
 
 // listeners builds the filters of all listeners.
 func (b *filterBuilder) listeners(s *Snapshot) error {
@@ -81,9 +82,9 @@ func (b *filterBuilder) common(l *config.Listener) (*Common, error) {
 	return common, nil
 }
 
-// needsValidRequest reports whether a filter must be left out for rejected requests. There are two reasons to leave one
-// out. The filter's later phases may rely on its request phases, which do not run. Or the filter may need a goroutine
-// or a compressor's memory, whereas a rejection must be cheap.
+// needsValidRequest reports whether a filter must be left out for rejected requests. There are two possible reasons.
+// The filter's later phases may rely on its request phases, which do not run. Or the filter may need a goroutine or a
+// compressor's memory, whereas a rejection must be cheap.
 func needsValidRequest(f Filter) bool {
 	return f.Request != nil || f.Subrequest != nil || f.Stage != nil || f.RequestBody != nil || f.ResponseBody != nil || f.Blocking
 }
@@ -139,8 +140,8 @@ func (b *filterBuilder) joinedBefore(l *Listener) map[*Chain]*Route {
 	return old.Common.joined
 }
 
-// join puts a listener's filters in front of r's. If r has a cache, the cache stage is rebuilt. The preceding filters
-// affect the cache keys, and cache fetches take their timeouts from the route.
+// join puts a listener's filters in front of r's filters. If r has a cache, the cache stage is rebuilt, because the
+// preceding filters affect the cache keys and because cache fetches take their timeouts from the route.
 func (b *filterBuilder) join(listener, r *Route) error {
 	filters := slices.Concat(listener.Chain.Filters, r.Chain.Filters)
 	if r.rule.Role.Has(config.Caches) {
@@ -172,8 +173,8 @@ func (l *Listener) Covers(a netip.AddrPort) bool {
 	return bind == a || bind.Port() == a.Port() && bind.Addr().IsUnspecified() && (bind.Addr().Is6() || a.Addr().Is4())
 }
 
-// formerBinds returns the listeners in before that have lost their addresses. It returns nil if anything other than
-// listener addresses and pools has changed.
+// formerBinds returns the listeners of the snapshot before that have lost their addresses. It returns nil if anything
+// other than listener addresses and pools has changed.
 func formerBinds(before, now *Snapshot) (lost []*config.Listener) {
 	for _, old := range before.Config.Listeners {
 		if l := now.Listeners[old.Name]; l == nil || l.Config.Bind != old.Bind {

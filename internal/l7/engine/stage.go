@@ -14,7 +14,7 @@ import (
 // only on routes that use it.
 
 // Stage runs in place of a filter's Request and Response functions, and unlike them can finish asynchronously. If the
-// filter does have a Response function, that runs instead of the stage's.
+// filter does have a Response function, that function runs instead of the stage's Response method.
 //
 // A method returns true if the stage has taken over the exchange. The stage must then, now or later, call Continue or
 // Fail, or act as the upstream and send a response. Only the filters before the stage see that response.
@@ -40,8 +40,8 @@ type Responder interface {
 	Unanswered()
 	// TimedOut is called when the time passed to Await has elapsed.
 	TimedOut()
-	// Source returns the backend that sent the response, if it was fetched for this request alone. Otherwise it returns
-	// nil.
+	// Source returns the backend that sent the response, if the response was fetched for this request alone. Otherwise
+	// Source returns nil.
 	Source() *Backend
 	// Describe adds to the record for the metrics and the access log.
 	Describe(*telemetry.Record)
@@ -54,7 +54,7 @@ func (x *Exchange) isUnanswered() bool {
 		(e == nil || e.Source == l7.FromClient || e.Sent || x.history.maybeProcessed)
 }
 
-// Attach keeps a until the exchange ends.
+// Attach keeps the attachment a until the exchange ends.
 func (x *Exchange) Attach(a Attachment) { x.attachments = append(x.attachments, a) }
 
 // Continue continues with the filter after the stage that has taken the exchange.
@@ -69,22 +69,22 @@ func (x *Exchange) Continue() {
 	x.requestPhases(x.step + 1)
 }
 
-// Suspend pauses the client and the backend, and defers their events. The exchange cannot end until the stage calls
-// resume, which it must do exactly once. The function passed to resume then runs, unless the client has left.
+// Suspend pauses the client and the backend, and defers their events. The stage must call resume exactly once, and the
+// exchange cannot end until then. The function passed to resume runs next, unless the client has left.
 func (x *Exchange) Suspend() (resume func(then func())) {
 	x.suspension.begin(func() {})
 	x.pauseBothSides()
 	return func(then func()) { x.resume(nil, nil, func(*l7.Response, error) { then() }) }
 }
 
-// Await makes the responder the upstream, and calls its TimedOut method after d or at the request's deadline.
+// Await makes the responder the upstream, and calls Responder.TimedOut after d or at the request's deadline.
 func (x *Exchange) Await(d time.Duration) {
 	x.Upstream = x.Responder
 	x.setTimer(waitResponder, d)
 }
 
-// Call runs f, a function of the filter whose stage has taken over the exchange. phase names it in the log. Call
-// converts an error or a panic into an error for Fail.
+// Call runs f, a function of the filter whose stage has taken over the exchange. phase is the name of f in the log.
+// Call converts an error or a panic into an error for Fail.
 func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	err := func() (err error) {
 		defer x.recoverPanic(&x.chain.Filters[x.currentFilter], phase, &err)
@@ -97,8 +97,8 @@ func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	return nil
 }
 
-// EditUpstreamRequest runs the Upstream phases of the filters whose index is less than before. They must not be
-// Blocking.
+// EditUpstreamRequest runs the Upstream phases of the filters whose index is less than the argument before. Those
+// phases must not be Blocking.
 func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 	for _, i := range x.chain.upstream {
 		if i >= before {
@@ -138,9 +138,9 @@ func (x *Exchange) SendFile(fd int, offset int64, n int) int {
 	return sent
 }
 
-// Inspect routes req without running it, and calls f with the resulting exchange, whose route is set if one matches.
-// Nothing is sent, counted or logged. f gets an error if a client would get a 400. The engine must have a
-// configuration.
+// Inspect routes req without running it, and calls f with the resulting exchange. The exchange's route is set if any
+// route matches. Nothing is sent, counted or logged. f gets an error if a client would get a 400. The engine must have
+// a configuration.
 func (t *Thread) Inspect(req *l7.Request, f func(*Exchange, error)) {
 	x := t.NewExchange(nil)
 	defer t.recycle(x)

@@ -10,13 +10,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/telemetry"
 )
 
-// record counts a request and writes its log line. It is called once per request, at its
-// end.
+// record counts a request and writes its log line. record is called once per request, when the request ends.
 func (t *Thread) record(x *Exchange) {
 	if r := x.Route; r != nil && r.Config.Promote != nil && x.kind != KindMirror {
 		t.recordCanary(x)
 	}
-	if x.internal != nil { // only the request that caused it is logged
+	if x.internal != nil { // an internal request is not logged, only the request that caused it
 		x.internal.Ended(x)
 		return
 	}
@@ -80,8 +79,8 @@ func (x *Exchange) Summary() AttemptSummary {
 	return n
 }
 
-// outcome fills the thread's scratch record with the fields that the metrics need, and returns it. The record is valid
-// until the next call.
+// outcome fills the thread's scratch record with the fields that the metrics need, and returns that record. The record
+// is valid until the next call.
 func (x *Exchange) outcome() *telemetry.Record {
 	return x.describe(&x.Thread.scratchRecord, x.Thread.Loop.Now())
 }

@@ -63,7 +63,8 @@ type Thread struct {
 	traces         freelist.List[requestTrace, *requestTrace]
 	spanText       []byte // buffer in which spans are encoded
 
-	// simulatedConnect replaces connect in the tests' simulation, which has no sockets. It is nil otherwise.
+	// simulatedConnect replaces connect in the tests' simulation, which has no sockets. Outside the simulation the
+	// field is nil.
 	simulatedConnect func(x *Exchange, b *Backend, newConnection bool) (Upstream, bool, *l7.Error)
 }
 
@@ -122,7 +123,7 @@ type listenerCache struct {
 }
 
 // ListenerOf returns the listener in s with this name, or nil. It caches the last result. If the name refers to an
-// address that has been removed from the listener's bind list, it returns the listener for the first address.
+// address that has been removed from the listener's bind list, ListenerOf returns the listener for the first address.
 func (t *Thread) ListenerOf(s *Snapshot, name string) *Listener {
 	if l := &t.listenerCache; l.snapshot != s || l.name != name {
 		written, _, _ := strings.Cut(name, ":")
@@ -191,7 +192,7 @@ func (t *Thread) WriteChunk(to loop.Transport, p []byte) {
 
 var crlf = []byte("\r\n")
 
-// DateText returns the time of the loop as a value of Date.
+// DateText returns the loop's current time, formatted for the Date header.
 func (t *Thread) DateText() string { return t.date.Text(t.Loop.Time()) }
 
 // A response head's buffer and field list are not kept for reuse if they exceed these sizes.

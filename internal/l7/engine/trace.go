@@ -42,7 +42,7 @@ func (x *Exchange) beginTrace() {
 		}
 	case !continued, settings.Keep == "never", settings.Keep == "trusted" && !x.Session.Trusted():
 		c = telemetry.TraceContext{Trace: telemetry.NewTraceID(), Sampled: rand.Float64() < float64(settings.Share)}
-		req.Header.Del("tracestate") // it belongs to another trace
+		req.Header.Del("tracestate") // the tracestate belongs to another trace
 	}
 	parent := c.Span
 	c.Span = telemetry.NewSpanID()
@@ -50,7 +50,7 @@ func (x *Exchange) beginTrace() {
 	x.trace.parent, x.trace.serves = parent, true
 }
 
-// traceContext returns the server span of the request. It is zero without tracing.
+// traceContext returns the server span of the request, or the zero value if tracing is off.
 func (x *Exchange) traceContext() telemetry.TraceContext {
 	if x.trace == nil {
 		return telemetry.TraceContext{}
@@ -66,7 +66,7 @@ func (x *Exchange) joinTrace(c telemetry.TraceContext) {
 	}
 }
 
-// beginAttemptSpan begins the span of an attempt, which includes its time in a queue.
+// beginAttemptSpan begins the span of an attempt. The span includes any time in a queue.
 func (x *Exchange) beginAttemptSpan(b *Backend) {
 	x.endAttemptSpan(nil) // an earlier span is still open if the request left another backend's queue
 	x.trace.attempt = attemptSpan{id: telemetry.NewSpanID(), backend: b, number: x.Session.Attempt, start: x.attemptedAt}
@@ -79,7 +79,7 @@ func (x *Exchange) propagateTrace() {
 	x.UpstreamRequest.Header.Set("traceparent", unsafe.String(unsafe.SliceData(value), len(value)))
 }
 
-// endAttemptSpan reports the attempt in progress, if there is one. e is its failure, or nil.
+// endAttemptSpan reports the attempt in progress, if there is one. e is the attempt's failure, or nil.
 func (x *Exchange) endAttemptSpan(e *l7.Error) {
 	if x.trace.attempt.backend != nil && x.reportsSpans() {
 		x.Thread.reportSpan(x.appendAttemptSpan(x.Thread.spanText[:0], e))

@@ -18,8 +18,8 @@ import (
 )
 
 // A request may have to wait for its pool before the balancer even selects a backend. That happens if the pool has
-// reached its adaptive concurrency limit (this file), or if all its backends are restarting (upstream_outage.go). When
-// the request's turn comes, it starts its attempt again.
+// reached its adaptive concurrency limit (this file), or if all the pool's backends are restarting
+// (upstream_outage.go). When its turn comes, the request starts the attempt again.
 
 // admission is a pool's state for admitting and queueing such requests.
 type admission struct {
@@ -38,12 +38,13 @@ type admissionState struct {
 	class       connpool.Class
 	rank        connpool.Rank
 	isRanked    bool
-	hasWaited   bool // in the pool's queue or for a delay; see backendsOf
+	hasWaited   bool // the request has waited in the pool's queue or for a delay; see backendsOf
 	forRestart  bool // the request waits for an outage to end, not for the limit
 	hasFallback bool // see Internal.HasFallback
 }
 
-// hasAdaptiveLimit reports whether p uses an adaptive concurrency limit. Configuring an explicit limit turns that off.
+// hasAdaptiveLimit reports whether p uses an adaptive concurrency limit. Configuring an explicit limit turns the
+// adaptive one off.
 func (p *Pool) hasAdaptiveLimit() bool {
 	c := &p.Config.Connections
 	return c.Adaptive && c.Requests == 0 && c.DefaultPerBackend && c.Wait > 0
@@ -79,8 +80,8 @@ func (x *Exchange) admit(p *Pool) bool {
 }
 
 // bypassesQueue reports whether the request bypasses an overloaded pool's queue, because the limit does not apply to
-// its class. The balancer ignores such a request. If the balancer counted it, the slower requests that it overtakes
-// would be mistaken for long polls.
+// the request's class. The balancer ignores such a request. Otherwise the slower requests that are overtaken would be
+// mistaken for long polls.
 func (x *Exchange) bypassesQueue() bool {
 	l := &x.Backend.Pool.limit
 	return l.IsOn() && !l.AppliesTo(x.admission.class)
@@ -104,7 +105,7 @@ func (a *admission) hasWaitersBefore(rank connpool.Rank) bool {
 func (x *Exchange) acquirePermit(p *Pool) bool {
 	permit, ok := p.limit.Acquire(x.admission.rank, x.Thread.Loop.Now())
 	if ok {
-		x.releasePermit() // it may hold one for the pool from which it has fallen back
+		x.releasePermit() // the request may still hold a permit for the pool from which it has fallen back
 		x.admission.pool, x.admission.permit = p.poolState, permit
 	}
 	return ok
@@ -150,8 +151,8 @@ func (x *Exchange) noteServed() {
 	x.releasePermit()
 }
 
-// visitor returns the client's network. For an internal request it uses the client that caused it. The result may be
-// invalid.
+// visitor returns the client's network. For an internal request, the client is the one that caused the request. The
+// result may be invalid.
 func (x *Exchange) visitor() netip.Addr {
 	if x.internal != nil {
 		return fairshare.Network(x.causedBy)
@@ -159,8 +160,8 @@ func (x *Exchange) visitor() netip.Addr {
 	return fairshare.Network(x.client)
 }
 
-// visitKey hashes a network with the pool's key. It uses a simple multiplicative hash, because it runs for every
-// response and SipHash would take several times as long.
+// visitKey hashes a network with the pool's key. The hash is a simple multiplicative one, because it is computed for
+// every response and SipHash would take several times as long.
 func (a *admission) visitKey(network netip.Addr) uint64 {
 	mix := func(n uint64) uint64 {
 		high, low := bits.Mul64(n^a.key, 0x9e3779b97f4a7c15)
@@ -185,7 +186,7 @@ func (x *Exchange) rankAt(p *Pool) connpool.Rank {
 	return a.rank
 }
 
-// awaitAdmission puts the request into p's queue, where it waits for at most longest.
+// awaitAdmission puts the request into p's queue. longest is the maximum time that the request waits there.
 func (x *Exchange) awaitAdmission(p *Pool, longest time.Duration, forRestart bool) {
 	t, a := x.Thread, &x.admission
 	x.Session.Attempt-- // the attempt will start again, so do not count it twice

@@ -12,10 +12,10 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// NTLM and Negotiate (RFC 4559) authenticate a connection: the backend serves all later requests on it as that user. So
-// a backend connection that has carried such credentials never returns to the pool. It is bound to the client's HTTP/1
-// connection, and closes with it. Other requests (HTTP/2, HTTP/3, mirrors, subrequests) have no client connection to
-// themselves, so their backend connection closes after the response.
+// NTLM and Negotiate (RFC 4559) authenticate a connection: the backend attributes all later requests on that connection
+// to the same user. So a backend connection that has carried such credentials never returns to the pool. Instead it is
+// bound to the client's HTTP/1 connection, and the two close together. Other requests (HTTP/2, HTTP/3, mirrors,
+// subrequests) have no client connection to themselves, so their backend connection closes after the response.
 //
 // If the backend connection closes first, the next request gets a 401 and the client authenticates again.
 
@@ -28,7 +28,8 @@ const (
 	useOnce                 // only the current request
 )
 
-// boundConnection is a client's own connection to a pool. It refers to the pool by name, so that it survives reloads.
+// boundConnection is a client's own connection to a pool. The pool is identified by name, so that the binding survives
+// reloads.
 type boundConnection struct {
 	pool string
 	conn *ClientH1
@@ -45,7 +46,7 @@ func (x *Exchange) ConnectionAuthenticated() bool {
 }
 
 // ConnectionOwner represents a client connection to which backend connections can be bound. The zero value owns none.
-type ConnectionOwner struct{ HasBound bool } // HasBound is set if Thread.bound has an entry for it
+type ConnectionOwner struct{ HasBound bool } // HasBound is set if Thread.bound has an entry for this owner
 
 // boundConnections returns the open connections that the client connection owns.
 func (x *Exchange) boundConnections() []boundConnection { return x.Thread.ownedBy(x.Owner) }
@@ -107,8 +108,8 @@ func (x *Exchange) boundBackend() *Backend {
 	return x.pickMatching(func(b *Backend) bool { return b.Endpoint == c.Endpoint })
 }
 
-// takeBound attaches the client's bound connection to backend b to the exchange and returns it. It returns nil if there
-// is no usable one.
+// takeBound attaches the client's bound connection to the exchange, provided that the connection leads to backend b. It
+// returns that connection, or nil if there is no usable one.
 func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 	c := x.boundTo(b.Pool)
 	if c == nil || c.Endpoint != b.Endpoint || c.scope.serverName != b.Endpoint.serverNameOf(x.Session.Request) {
@@ -125,7 +126,7 @@ func (x *Exchange) takeBound(b *Backend) *ClientH1 {
 	return c
 }
 
-// bind takes the connection out of the pool for good, before it carries credentials.
+// bind takes the connection out of the pool for good, before credentials are sent on the connection.
 func (c *ClientH1) bind() {
 	o := c.exchange.Owner
 	if o == nil {
@@ -143,8 +144,8 @@ func (c *ClientH1) bind() {
 	o.HasBound = true
 }
 
-// awaitOwner keeps a bound connection until its client's next request. Unlike with a shared idle connection, the loop
-// keeps reading from it, because no other thread can take it.
+// awaitOwner keeps a bound connection until its client's next request. The loop keeps reading from a bound connection,
+// unlike from a shared idle one, because no other thread can take the connection.
 func (c *ClientH1) awaitOwner() {
 	c.idleSince = c.Thread.Loop.Now()
 	c.Transport.Resume()
@@ -155,8 +156,8 @@ func (c *ClientH1) awaitOwner() {
 // two steps of an authentication is shorter than this.
 const boundGrace = time.Second
 
-// sweepBound closes expired idle bound connections, as Endpoint.sweep does for shared ones. It also closes those that
-// keep other clients waiting for a full backend.
+// sweepBound closes expired idle bound connections, as Endpoint.sweep does for shared ones. It also closes idle bound
+// connections that keep other clients waiting for a full backend.
 func (t *Thread) sweepBound() {
 	now := t.Loop.Now()
 	for _, all := range t.bound {
@@ -203,8 +204,8 @@ func (e *Endpoint) mayShareH2(h l7.Header) bool {
 const maxDelayedBytes = 64 << 10
 
 // delayChallenge holds back an authentication challenge that arrives before the request has been completely sent, and
-// reports whether it did. Forwarding it early would close both connections, and the authentication could never
-// complete.
+// reports whether the challenge was held back. Forwarding the challenge early would close both connections, and the
+// authentication could never complete.
 func (c *ClientH1) delayChallenge(rest []byte) bool {
 	res := c.res
 	if c.use != useBound || res.requestSent || res.delayed != nil || res.parser.Close ||

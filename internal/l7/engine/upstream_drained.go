@@ -12,11 +12,11 @@ import (
 )
 
 // A request keeps the health state and the operator overrides that it began with, but may select a backend much later,
-// for example after a blocking filter or for a retry. It must not select a backend that has been drained in the
-// meantime, because the operator is about to stop that backend. So the flag load.drained applies to all requests,
+// for example after a blocking filter or for a retry. The request must not select a backend that has been drained in
+// the meantime, because the operator is about to stop that backend. So the flag load.drained applies to all requests,
 // whatever their view.
 //
-// A request reads the flag after it has incremented load.Active. So once SetState has returned and the count is 0, the
+// A request increments load.Active before reading the flag. So once SetState has returned and load.Active is 0, the
 // backend gets no further requests.
 
 // markDrained updates load.drained for all pools that are not in except. Call it before the new view is stored, because
@@ -61,7 +61,7 @@ func (x *Exchange) pickUndrained() *Backend {
 	return nil
 }
 
-// useState switches the request to the health state and operator overrides in current. It does nothing if the
+// useState switches the request to the health state and operator overrides of the view current. Nothing changes if the
 // configuration has changed since the request began.
 func (x *Exchange) useState(current *View) {
 	if current != x.View && current.Snapshot == x.View.Snapshot {
@@ -112,10 +112,10 @@ func (en *Engine) closeUnused(before, now *state.State) {
 	}
 }
 
-// dialFailed records the error of a connection attempt that started at began. A second refusal in a row means that no
-// process is listening any more, so the existing connections become stale. A single refusal is not enough, because it
-// may come from one of several servers behind the address. A timeout proves nothing, because a busy server also drops
-// SYNs.
+// dialFailed records the error of a connection attempt that started at the time began. A second refusal in a row means
+// that no process is listening any more, so the existing connections become stale. A single refusal is not enough,
+// because it may come from one of several servers behind the address. A timeout proves nothing, because a busy server
+// also drops SYNs.
 func (e *Endpoint) dialFailed(err error, began, now time.Duration) {
 	until := e.Reachability.avoidedUntil.Load()
 	avoidedSince := until - e.Reachability.avoidance.Load()

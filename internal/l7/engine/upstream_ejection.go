@@ -55,8 +55,8 @@ func (en *Engine) configureMonitors(v *View) {
 	}
 }
 
-// updateEjections builds a view with the current ejections, and schedules itself to run again when the first of them
-// ends. It takes mu, so an event loop must call it on another goroutine.
+// updateEjections builds a view with the current ejections, and schedules itself to run again when the first ejection
+// ends. It locks mu, so an event loop must call updateEjections on another goroutine.
 func (en *Engine) updateEjections() {
 	en.mu.Lock()
 	defer en.mu.Unlock()

@@ -36,8 +36,8 @@ type endpointKey struct {
 	node             string     // the name of a peer node that shares its cache; "" for a backend
 }
 
-// Endpoint is the server behind an address, with its idle connections. The threads of a
-// proxy share it, and it survives reloads.
+// Endpoint is the server behind an address, together with the idle connections to that server. An Endpoint is shared by
+// all threads of a proxy, and survives reloads.
 //
 // The fields that every request reads come first, to keep them in few cache lines. With many backends, each line that a
 // request touches is a cache miss.
@@ -48,7 +48,7 @@ type Endpoint struct {
 	// stale.
 	staleBefore  atomic.Int64
 	secure       *clientTLS  // nil without TLS
-	Retired      atomic.Bool // the configuration no longer contains it
+	Retired      atomic.Bool // the configuration no longer contains this endpoint
 	Reachability Reachability
 	idleTimeout  idleTimeoutEstimate
 	// LongLived counts the open connections that atLimit ignores by default, such as tunnels.
@@ -69,7 +69,8 @@ type Endpoint struct {
 	// requestLimit is the number of requests after which the backend ends an HTTP/2 connection. 0 means unknown or no
 	// limit.
 	requestLimit atomic.Int32
-	// listing is the value of Engine.listings when a configuration last contained this endpoint. Engine.mu guards it.
+	// listing is the value of Engine.listings when a configuration last contained this endpoint. Engine.mu guards the
+	// field.
 	listing uint32
 
 	// Idle counts the permits held by the threads' idle stacks. That equals the number of idle connections, except
@@ -77,7 +78,7 @@ type Endpoint struct {
 	Idle connpool.IdleCount
 }
 
-// idleConnections is one thread's stack of idle connections. It fills a cache line.
+// idleConnections is one thread's stack of idle connections. The struct fills a cache line.
 type idleConnections struct {
 	connpool.IdleStack[*ClientH1]
 	// No connection in the stack expires before nextExpiry, and none was opened before sweptStale (see
@@ -110,8 +111,8 @@ type connectionScope struct {
 // isScoped reports whether connections have a scope, so that none can be opened without a request.
 func (e *Endpoint) isScoped() bool { return e.Key.sendsProxyHeader || e.Key.namedByHost }
 
-// scopeOf returns the scope that a connection for this request must have. Its serverName points into the request's
-// memory.
+// scopeOf returns the scope that a connection for this request must have. The scope's serverName points into the
+// request's memory.
 func (e *Endpoint) scopeOf(r *l7.Request) (s connectionScope) {
 	if e.Key.sendsProxyHeader {
 		s.source, s.destination = r.Client, r.Local
@@ -131,7 +132,7 @@ func (e *Endpoint) serverNameOf(r *l7.Request) string {
 	return "invalid" // a reserved name (RFC 6761, section 6.4); "" would match every connection
 }
 
-// AddIdle makes c available to all threads, or closes it if there are too many.
+// AddIdle makes c available to all threads, or closes c if there are too many idle connections.
 func (e *Endpoint) AddIdle(c *ClientH1, limits *config.PoolLimits) {
 	if e.isScoped() && e.Idle.Load() >= int64(limits.Idle) {
 		e.evict(c.Thread) // make room: the oldest connection's scope may never be needed again
@@ -170,8 +171,8 @@ func (e *Endpoint) yieldsPermit(t *Thread, limits *config.PoolLimits) bool {
 	return e.Idle.Load() >= int64(share)+e.Waiters() || count.IsWanted()
 }
 
-// evict closes the oldest idle connection of t, or one of another thread. It reports
-// whether there was one.
+// evict closes t's oldest idle connection, or else an idle connection of another thread. It reports whether a
+// connection was closed.
 func (e *Endpoint) evict(t *Thread) bool {
 	if c := e.IdleByThread[t.Index].Evict(&e.Idle, nil); c != nil {
 		c.Close()
@@ -189,9 +190,9 @@ func (e *Endpoint) evict(t *Thread) bool {
 	return false
 }
 
-// takeIdle returns an idle connection and moves it to t's loop if necessary. It prefers t's own connections, and
-// returns nil only if no thread has a suitable one. Taking one from another thread is better than dialling, because a
-// new connection might wait in the accept queue of a backend that serves only a few at a time.
+// takeIdle returns an idle connection, moved to t's loop if necessary. It prefers t's own connections, and returns nil
+// only if no thread has a suitable one. Taking another thread's connection is better than dialling, because a new
+// connection might wait in the accept queue of a backend that serves only a few connections at a time.
 func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, scope connectionScope) *ClientH1 {
 	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
 	usable := func(c *ClientH1) bool { return c.isUsable(scope, now) }
@@ -228,7 +229,7 @@ func (e *Endpoint) steal(from int, t *Thread, roomy bool, usable func(*ClientH1)
 			return nil
 		}
 		c.Conn.ForgetLater()
-		if !IsSilent(fd) { // the backend closed it or sent something meanwhile
+		if !IsSilent(fd) { // the backend has closed the connection or sent something meanwhile
 			unix.Close(fd)
 			e.connectionClosed(t)
 			t.Counts.Stale.Add(1)
@@ -260,8 +261,8 @@ func (e *Endpoint) connectionClosed(t *Thread) {
 }
 
 // bytesReadByBackend returns how many of the bytes written to c the backend may have read when the connection ended
-// with err. For example, if a backend closes an idle connection just before a request arrives, it has read none of that
-// request. A Unix socket does not reveal this, so all written bytes are assumed to have been read.
+// with err. For example, a backend that closes an idle connection just before a request arrives has read none of that
+// request. A Unix socket does not reveal how much was read, so there all written bytes count as read.
 func (e *Endpoint) bytesReadByBackend(c *loop.Conn, err error) uint64 {
 	switch {
 	case e.Remote.Path != "":

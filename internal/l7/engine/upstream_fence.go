@@ -8,7 +8,8 @@ import (
 )
 
 // A fenced backend gets no requests, not even from an older view, and loses its connections. Two kinds of backend are
-// fenced: the standbys in a pool with "balance: first", and backends that are down if their check has "down: close".
+// fenced: the standbys in a pool with "balance: first", and backends that are down according to a check with "down:
+// close".
 
 // fencedIn maps each backend that a view fences to the reason. The result includes removed backends. The caller holds
 // mu.
@@ -54,8 +55,9 @@ func (en *Engine) storeAndFence(v *View) {
 	}
 }
 
-// closeFenced ends the attempts and connections at fenced backends. Those that have sent nothing select another
-// backend. A standby may finish the requests that it has fully received, because aborting would not undo them.
+// closeFenced ends the attempts and connections at fenced backends. An attempt or connection that has sent nothing yet
+// selects another backend. A standby may finish the requests that it has fully received, because aborting would not
+// undo them.
 func (t *Thread) closeFenced(fenced map[lb.BackendID]lb.Reason) {
 	isFenced := func(b *Backend) bool { return b != nil && b.Load.drained.Load() && fenced[b.ID()] != "" }
 	current := t.Engine.View.Load()

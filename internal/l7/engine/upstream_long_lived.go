@@ -6,8 +6,8 @@ import (
 )
 
 // It makes sense for a request to wait for a connection that is serving another request. It makes no sense to wait for
-// one that a client keeps for hours: a tunnel, a TCP connection, a stream, or an idle bound connection. So by default,
-// connections.per_backend ignores long-lived connections. The per-client limits bound them instead.
+// a connection that a client keeps for hours: a tunnel, a TCP connection, a stream, or an idle bound connection. So by
+// default, connections.per_backend ignores long-lived connections. The per-client limits bound them instead.
 
 // atLimit reports whether e has reached connections.per_backend.
 func (e *Endpoint) atLimit(limits *config.PoolLimits) bool {

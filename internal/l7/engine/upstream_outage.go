@@ -11,13 +11,13 @@ import (
 )
 
 // A small site deploys by restarting its only backend. So when a pool that was serving loses its last backend, requests
-// wait for one to return. They wait only during the first connections.wait of the outage. A longer outage is not a
-// restart, and clients are then better off with an immediate error.
+// wait for a backend to come back. They wait only until the outage has lasted for connections.wait. A longer outage is
+// not a restart, and clients are then better off with an immediate error.
 
 // outage records since when a pool has had no backend.
 type outage struct {
-	// since is neverServed, isServing or a Unix time in nanoseconds. The workers of a node share it, because on a quiet site
-	// one of them may not have had a request yet.
+	// since is neverServed, isServing or a Unix time in nanoseconds. The workers of a node share this value, because on
+	// a quiet site one worker may not have had a request yet.
 	since   *atomic.Uint64
 	lastTry atomic.Int64 // the loop time at which a waiter last tried to connect
 }
@@ -55,7 +55,7 @@ func (o *outage) isTryDue(now time.Duration) bool {
 }
 
 // noteOutages begins and ends outages when health checks or discovery change a pool. Requests cannot be relied on to
-// notice an outage, because a quiet pool may get none while it lasts.
+// notice an outage, because a quiet pool may get no request during the outage.
 func (v *View) noteOutages(old *View) {
 	for _, p := range v.Pools {
 		if old == nil || old.ByName[p.Name] == nil {
@@ -98,8 +98,8 @@ func (v *View) isReachable(p *Pool) bool {
 	return slices.ContainsFunc(c.Backends, isReachable) || slices.ContainsFunc(c.spare, isReachable)
 }
 
-// foundNoListener reports whether the attempt has failed with e because no backend of the pool accepts connections.
-// A timeout does not count, since a backend that hangs causes it too.
+// foundNoListener reports whether the attempt has failed with e because no backend of the pool accepts connections. A
+// timeout does not count, because a backend that hangs also causes timeouts.
 func (x *Exchange) foundNoListener(e *l7.Error) bool {
 	if e.Failure != l7.FailedConnect || e.Source != l7.FromUpstream || e.Reason != lb.ConnectFailed || !x.pickedByBalancer {
 		return false
@@ -126,8 +126,8 @@ func (x *Exchange) followsReload(p *Pool) bool {
 	return v != x.View
 }
 
-// hasLostPool reports whether a reload has removed p while the request waited for its restart. Whatever listens at its
-// addresses now must not get the request.
+// hasLostPool reports whether a reload has removed p while the request waited for p's backends to restart. Whatever now
+// listens at their addresses must not get the request.
 func (x *Exchange) hasLostPool(p *Pool) bool {
 	return x.admission.forRestart && x.Thread.Engine.View.Load().replacement(p) == nil
 }
@@ -137,7 +137,7 @@ func (x *Exchange) hasLostPool(p *Pool) bool {
 func (x *Exchange) surviveOutage() bool {
 	p, t := x.Pool(), x.Thread
 	x.releasePermit()
-	x.admission.pool = nil // it needs a new permit
+	x.admission.pool = nil // the request needs a new permit
 	left := x.outageLeft(p)
 	if next := x.View.ByName[p.Config.Fallback]; next != nil && x.View.Candidates(x.View.serving(next)) > 0 {
 		t.Tally.Event("lbd_pool_fallbacks_total", "pool", p.Name, "reason", string(lb.NoHealthyBackend))

@@ -83,8 +83,8 @@ func (v *View) Candidates(p *Pool) int {
 	return len(v.PoolViews[p.Index].Backends) + len(v.PoolViews[p.Index].spare)
 }
 
-// ReplacePick replaces the last entry in tried with b, after the pool's queue has given the client b instead of its
-// first pick.
+// ReplacePick replaces the last entry in tried with b, after the pool's queue has given the client b instead of the
+// backend that was picked first.
 func (v *View) ReplacePick(tried *[]int, b *Backend) {
 	if !v.containsPool(b.Pool) {
 		return
@@ -119,8 +119,8 @@ func (b *Backend) serves(hasKey bool) bool {
 	return b.isSound()
 }
 
-// pickSpare returns the index of an untried spare backend, or -1. It prefers reachable ones, and then backups. Among these
-// it uses rendezvous hashing, which follows keys and weights without a table.
+// pickSpare returns the index of an untried spare backend, or -1. It prefers reachable backends, and then backups.
+// Among equally good backends it uses rendezvous hashing, which follows keys and weights without a table.
 func (c *poolView) pickSpare(key uint64, tried []int) int {
 	best, bestRank, bestCost := -1, 0, 0.0
 	for k, b := range c.spare {
@@ -197,11 +197,12 @@ func (t *Thread) probe(b *Backend, client picker) bool {
 // maxSkipped is how many more times the balancer is asked if its pick is full or avoided.
 const maxSkipped = 4
 
-// maxScanned is how many backends are then scanned directly. If half of a pool is down, the chance that 64 in a row are
-// down is one in 10^19.
+// maxScanned is how many backends are scanned directly once maxSkipped is used up. If half of a pool is down, the
+// chance that 64 backends in a row are down is one in 10^19.
 const maxScanned = 64
 
-// alternative looks for a better backend than first, which is full or not sound. It returns first if there is none.
+// alternative looks for a better backend than first, which is full or not sound. If there is no better backend, the
+// result is first.
 func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) int {
 	const unreachable, failing, full, ready = 0, 1, 2, 3
 	rank := func(i int) int {

@@ -24,7 +24,7 @@ type Pool struct {
 	Members []*Backend // in the order of Pool.Backends
 	Index   int        // position in Snapshot.Pools
 	*poolState
-	// selected is poolView.Backends from the latest view that contains this pool. The pool's queue reads it.
+	// selected is poolView.Backends from the latest view that contains this pool. The pool's queue reads this list.
 	selected atomic.Pointer[[]*Backend]
 	// checkStatuses lists the statuses that the health check accepts. A real response with one of them proves to the
 	// check that the backend is serving.
@@ -44,8 +44,8 @@ type poolState struct {
 	admission
 
 	monitor balance.Monitor
-	// boundMonitor compares the latencies of requests that have a session or a hash key. It does not affect balancing,
-	// and only informs the operator.
+	// boundMonitor compares the latencies of requests that have a session or a hash key. This monitor only informs the
+	// operator, and does not affect balancing.
 	boundMonitor balance.Monitor
 
 	budget  RetryBudget
@@ -76,8 +76,8 @@ type Backend struct {
 // ID returns the pool and the address.
 func (b *Backend) ID() lb.BackendID { return lb.BackendID{Pool: b.PoolName, Address: b.Address} }
 
-// load counts a worker process's requests to one backend. It survives reloads. Requests only read its first cache line,
-// and write to the second.
+// load counts a worker process's requests to one backend, and survives reloads. Requests only read the struct's first
+// cache line, and write to the second.
 type load struct {
 	// Pending counts the requests waiting for this backend. A request in the pool's queue counts at the backend that
 	// was first picked for it.
@@ -105,7 +105,7 @@ func (l *load) Begin() { l.Active.Add(1); l.Requests.Add(1) }
 // isAvoided reports whether the last attempt to connect to b failed.
 func (b *Backend) isAvoided() bool { return b.Endpoint.Reachability.IsAvoided() }
 
-// candidate returns b as a balancer candidate with its name and counters, which survive reloads. The caller sets the
+// candidate returns b as a balancer candidate, with b's name and counters, which survive reloads. The caller sets the
 // weight.
 func (b *Backend) candidate() balance.Candidate {
 	return balance.Candidate{Name: b.Address, Active: &b.Load.Active, Stats: &b.Load.Stats}
@@ -170,8 +170,8 @@ func NewPeerPool(c *config.Pool) *Pool {
 }
 
 // AddPeerBackend adds another node to a pool from NewPeerPool. Connections to the node are kept as long as the backend
-// is passed to KeepPeerBackends. They are not kept if the node's name, its address or the digest of the TLS secrets
-// changes.
+// is passed to KeepPeerBackends. The connections are not kept if the node's name, its address or the digest of the TLS
+// secrets changes.
 func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
 	en.mu.Lock()
 	defer en.mu.Unlock()
@@ -188,7 +188,7 @@ func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Conf
 	return pool.add(&config.Backend{Address: key.Address, Weight: n.Weight}, e, new(load)), nil
 }
 
-// KeepPeerBackends keeps the connections to the given nodes, and lets those to any other node close.
+// KeepPeerBackends keeps the connections to the given nodes, and lets the connections to all other nodes close.
 func (en *Engine) KeepPeerBackends(all []*Backend) {
 	en.mu.Lock()
 	defer en.mu.Unlock()

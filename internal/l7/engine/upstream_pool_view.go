@@ -24,7 +24,7 @@ type viewSource struct {
 	kept    bool      // old was built from the same config and members
 }
 
-// ViewInputs holds the backend state from which a view is built. It can change without a reload.
+// ViewInputs holds the backend state from which a view is built. This state can change without a reload.
 type ViewInputs struct {
 	State      state.State
 	ejected    map[lb.BackendID]*stats.Ejection
@@ -97,8 +97,8 @@ func (p *viewSource) view(o *ViewInputs) (c poolView, reweighAfter time.Duration
 	return c, reweighAfter, err
 }
 
-// balancer returns the old view's balancer if the candidates are unchanged, and nil otherwise. Reusing it means that an
-// unrelated change rebuilds no tables, and round_robin continues where it was.
+// balancer returns the old view's balancer if the candidates are unchanged, and nil otherwise. Because the balancer is
+// reused, an unrelated change rebuilds no tables, and round_robin continues where it was.
 func (p *viewSource) balancer(c *poolView) balance.Balancer {
 	if was := p.old; was != nil && was.algorithm == c.algorithm && was.maxLoad == c.maxLoad && slices.Equal(was.Candidates, c.Candidates) {
 		return was.Balancer
@@ -130,7 +130,7 @@ func (p *viewSource) selectBackends(o *ViewInputs) state.Selection {
 }
 
 // servingBackends returns the selected backends of the pools whose selection depends on the previous selection. The
-// node needs them to explain the selection to operators. v may be nil.
+// node needs these backends to explain the selection to operators. v may be nil.
 func (v *View) servingBackends() map[lb.BackendID]bool {
 	if v == nil {
 		return nil

@@ -9,10 +9,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// prewarm opens idle connections to the available backends of pools with min_idle, so
-// that requests need not wait for them. Idle HTTP/1 connections are shared, so one thread
-// at a time opens the missing ones. An HTTP/2 connection belongs to its thread and serves
-// many requests, so each thread keeps one.
+// prewarm opens idle connections to the available backends of pools with min_idle, so that requests need not wait for a
+// connection. Idle HTTP/1 connections are shared, so one thread at a time opens the missing ones. An HTTP/2 connection
+// belongs to its thread and serves many requests, so each thread keeps one.
 func (t *Thread) prewarm() {
 	v := t.Engine.View.Load()
 	if v == nil || t.Draining {
@@ -56,8 +55,8 @@ func (t *Thread) dialIdle(e *Endpoint, limits *config.PoolLimits) *l7.Error {
 	return nil
 }
 
-// prewarmDone reports whether the connection is open or has failed. It closes one that
-// has reached connect_timeout.
+// prewarmDone reports whether the connection is open or has failed. It closes a connection that has reached
+// connect_timeout.
 func (c *ClientH1) prewarmDone(now time.Duration) bool {
 	if c.State == clientConnecting && now-c.OpenedAt > c.Limits.ConnectTimeout {
 		c.Endpoint.Reachability.prewarmFailures.Add(1)

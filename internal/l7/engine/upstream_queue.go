@@ -13,18 +13,17 @@ import (
 )
 
 // A client that finds all backends full waits in its pool's queue, and goes to the first backend that becomes free. A
-// client that needs a particular backend, because of a hash, a session or a filter, waits in that endpoint's queue. If
-// both queues have waiters, the one that has waited longer goes first.
+// client that needs a particular backend, because of a hash, a session or a filter, waits in the queue of that
+// backend's endpoint. If both queues have waiters, the waiter that has waited longer goes first.
 
 // waiter is anything that waits for room at a backend: an Exchange or a proxied TCP connection.
 type waiter interface {
 	picker
 	// TryBackend connects to b, and leaves the queue. It returns false if b is still full, and handles all other errors.
 	TryBackend(b *Backend) bool
-	// CanRiskTrial reports whether a failure of its next attempt would be followed by a retry.
+	// CanRiskTrial reports whether the waiter would retry if its next attempt failed.
 	CanRiskTrial() bool
-	// Reselect selects another backend from the current view, because this one gets no
-	// more requests.
+	// Reselect selects another backend from the current view, because the waiter's backend gets no more requests.
 	Reselect(current *View)
 }
 
@@ -33,8 +32,8 @@ type QueueEntry struct {
 	Queue  *connpool.Queue // nil if the waiter is not queued
 	waiter waiter
 	pool   *Pool
-	// backend is the backend that the waiter needs, or that the balancer picked. It is nil while waiting before the
-	// pick; see awaitAdmission.
+	// backend is the backend that the waiter needs, or that the balancer picked. The field is nil if the waiter is
+	// queued before the pick; see awaitAdmission.
 	backend  *Backend
 	thread   *Thread
 	position *connpool.QueueEntry // taken from a free list, because few waiters are queued at a time
@@ -54,9 +53,9 @@ func (b *Backend) HasRoom() bool {
 	return limit == 0 || b.Load.Active.Load() < int64(limit) && b.requests.HasRoom(limit)
 }
 
-// reserve counts one more request at b, unless b is drained or has reached connections.requests. It increments the
-// count before checking it. If threads checked first, they could together exceed the limit, or start a request after a
-// drain has read the count.
+// reserve counts one more request at b, unless b is drained or has reached connections.requests. The count is
+// incremented first and checked afterwards. If threads checked first, they could together exceed the limit, or start a
+// request after a drain has read the count.
 func (b *Backend) reserve() bool {
 	limit := b.Pool.Config.Connections.Requests
 	if !b.requests.Reserve(limit) {
@@ -71,9 +70,8 @@ func (b *Backend) reserve() bool {
 	return false
 }
 
-// HasConnection reports whether b has an idle connection or may get another one. For
-// HTTP/2 it returns true, because only the thread of a connection knows whether it has
-// room for a stream.
+// HasConnection reports whether b has an idle connection or may get another one. For HTTP/2 the result is always true,
+// because only a connection's own thread knows whether the connection has room for a stream.
 func (b *Backend) HasConnection() bool {
 	e := b.Endpoint
 	return b.Multiplexes() || !e.atLimit(&b.Pool.Config.Connections) || e.Idle.Load() > 0
@@ -92,7 +90,7 @@ func (b *Backend) HasWaitersBefore(isFree bool) bool {
 	return b.Load.Pending.Load() > 0 || isFree && b.Pool.queue.Count.Load() > 0 && b.isSound()
 }
 
-// Enqueue adds w to b's queue, using p as its entry. If isFree is set, it uses the pool's queue instead.
+// Enqueue adds w to b's queue, with p as w's entry. If isFree is set, w joins the pool's queue instead.
 func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Backend, isFree bool) {
 	q, ticket := &b.Endpoint.Queue, connpool.Ticket{Waiter: p, Backend: b, Pool: b.Load, Client: owner, Loop: t.Loop}
 	ticket.MaxWait = b.Pool.Config.Connections.Wait
@@ -117,7 +115,7 @@ func (t *Thread) Enqueue(w waiter, owner fairshare.Client, p *QueueEntry, b *Bac
 	}
 }
 
-// awaitPool registers p's queue with all of p's backends, so that they wake it when they have room.
+// awaitPool registers p's queue with all of p's backends, so that a backend with room wakes the queue.
 func (t *Thread) awaitPool(p *Pool) {
 	for _, b := range p.Members {
 		for {
@@ -214,8 +212,8 @@ func (p *anyBackend) HasRoom() bool {
 func (p *anyBackend) HasConnection() bool { return true } // HasRoom already checks this
 func (p *anyBackend) Multiplexes() bool   { return p.Config.Protocol != config.HTTP1 }
 
-// Leave removes an entry and returns how long it waited. If it was woken and does not use
-// the room, the next entry is woken.
+// Leave removes the entry from its queue and returns how long the entry waited. If the entry was woken but does not use
+// the free room, the next entry is woken.
 func (p *QueueEntry) Leave(outcome string) time.Duration {
 	q := p.Queue
 	if p.isInPoolQueue() {
@@ -259,8 +257,8 @@ func (p *poolState) noteLoss(b *Backend, now time.Duration) {
 // OutcomeServed is the outcome of an entry that got a connection.
 const OutcomeServed = "served"
 
-// wakeQueue wakes the next waiter in each queue that waits for e. Thread t calls it after one of e's connections or
-// requests has ended.
+// wakeQueue wakes the next waiter in each queue that waits for e. Thread t calls wakeQueue after one of e's connections
+// or requests has ended.
 func (e *Endpoint) wakeQueue(t *Thread) {
 	e.Queue.Wake(t.Loop)
 	if t.Engine.poolWaiters.Load() > 0 {

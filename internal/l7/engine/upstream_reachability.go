@@ -12,10 +12,10 @@ const (
 	maxAvoidance = 3200 * time.Millisecond
 )
 
-// Reachability records whether connections to an endpoint succeed. While they fail,
-// requests prefer other backends. That needs neither a health check nor an outlier
-// policy. A connection that the backend accepts and then closes does not count here, because
-// the request may be the cause. All threads share it, and the zero value is a reachable endpoint.
+// Reachability records whether connections to an endpoint succeed. While they fail, requests prefer other backends,
+// even without a health check or an outlier policy. A connection that the backend accepts and then closes does not
+// count as failed, because the request may be the cause. All threads share one Reachability per endpoint, and the zero
+// value means reachable.
 type Reachability struct {
 	avoidedUntil atomic.Int64 // the loop time when a connection may be tried again; 0 if the last one succeeded
 	avoidance    atomic.Int64 // length of the avoidance period that ends at avoidedUntil
@@ -23,15 +23,15 @@ type Reachability struct {
 	prewarmFailures atomic.Int32
 }
 
-// ConnectFailed records a connection that was refused or timed out. Failures during an
-// avoidance do not extend it.
+// ConnectFailed records a connection that was refused or timed out. Failures during an avoidance period do not extend
+// the period.
 func (r *Reachability) ConnectFailed(now time.Duration) {
 	if until := r.avoidedUntil.Load(); until <= int64(now) {
 		r.avoid(until, now)
 	}
 }
 
-// avoid starts the next, longer avoidance. It returns false if another thread did that.
+// avoid starts the next, longer avoidance period. It returns false if another thread has already started that period.
 func (r *Reachability) avoid(until int64, now time.Duration) bool {
 	pause := min(max(2*r.avoidance.Load(), int64(minAvoidance)), int64(maxAvoidance))
 	if !r.avoidedUntil.CompareAndSwap(until, int64(now)+pause) {

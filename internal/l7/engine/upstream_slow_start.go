@@ -10,8 +10,9 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// A backend that has just started has cold caches, and its full share of the requests could overload it. With
-// slow_start its weight grows in steps. A timer builds a new view for each step, so requests pay nothing for it.
+// A backend that has just started has cold caches, and a full share of the requests could overload it. With slow_start
+// the backend's weight grows in steps. A timer builds a new view for each step, so a slow start costs requests no extra
+// work.
 
 // slowStarts maps each backend in a slow start to the time at which it came up.
 type slowStarts map[lb.BackendID]time.Time
@@ -50,8 +51,8 @@ func (s slowStarts) addNew(old, new *config.Pool, now time.Time) {
 // slowStartSteps is the number of steps in which a weight grows.
 const slowStartSteps = 20
 
-// slowStartShares maps the address of each starting backend in a pool to the fraction of its weight that it currently
-// gets. It is nil if no backend is starting.
+// slowStartShares maps the address of each starting backend in a pool to the fraction of the full weight that the
+// backend currently gets. The map is nil if no backend is starting.
 type slowStartShares map[string]float64
 
 // shares returns the shares of a pool, and the time until they change.

@@ -18,9 +18,9 @@ import (
 // An application that keeps sessions in its memory needs all requests of a user at one backend. A cookie names that
 // backend, so the nodes need no table of sessions.
 //
-// The cookie has a token for each pool that the client uses, the newest first, and the minute in which it was sent:
-// "TOKEN.TOKEN.MINUTE". A token is an HMAC of the backend's address with a key that all nodes have. So every node
-// finds the backend, and clients do not learn its address. Pools that share backends share the tokens.
+// The cookie holds a token for each pool that the client uses, newest first, and then the minute in which the cookie
+// was sent: "TOKEN.TOKEN.MINUTE". A token is an HMAC of the backend's address with a key that all nodes have. So every
+// node finds the backend, and clients do not learn the backend's address. Pools that share backends share the tokens.
 
 // maxStickyPools is the maximum number of tokens in a cookie.
 const maxStickyPools = 8
@@ -30,7 +30,7 @@ const (
 	maxCookie   = maxStickyPools*(tokenLength+1) + 12
 )
 
-// stickySessions finds the backends of a pool by the tokens in cookies. It never changes.
+// stickySessions finds the backends of a pool by the tokens in cookies. A stickySessions is immutable.
 type stickySessions struct {
 	config   *config.Sticky
 	key      []byte
@@ -116,8 +116,8 @@ func (x *Exchange) sessionBackend() *Backend {
 	return b
 }
 
-// findSession returns the backend at which the client's session continues, or nil. at is that backend's value in
-// poolView.sessions.
+// findSession returns the backend at which the client's session continues, or nil. The second result is that backend's
+// value in poolView.sessions.
 func (x *Exchange) findSession() (b *Backend, at int) {
 	p := x.Pool()
 	if p == nil || p.Config.Sticky == nil || !x.keepsAffinity() {
@@ -172,9 +172,9 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 	return newest
 }
 
-// setSessionCookie adds the session cookie to a backend's response, unless the client already has it. To keep caches
-// from passing the cookie to other clients, a shareable response gets no cookie, and a response that gets one is marked
-// private.
+// setSessionCookie adds the session cookie to a backend's response, unless the client already has the cookie. To keep
+// caches from passing the cookie to other clients, a shareable response gets no cookie, and a response with the cookie
+// is marked private.
 func (x *Exchange) setSessionCookie(res *l7.Response) {
 	p, b := x.Pool(), x.Backend
 	if b == nil && x.Responder != nil {

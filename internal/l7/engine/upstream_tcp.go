@@ -17,7 +17,7 @@ type Dial interface {
 	PermitHolder() PermitHolder
 	Abort(lb.Reason)
 	LimitUnacked() // see loop.Conn
-	// Fence selects another backend, or aborts the connection if it is established.
+	// Fence selects another backend, or aborts the connection if the connection is already established.
 	Fence(current *View, reason lb.Reason)
 }
 
@@ -89,7 +89,8 @@ func (b *Backend) StartStreamTLS(t *Thread, raw *loop.Conn, u loop.User, alpn st
 	return t.dialTLS(raw, c, u, done)
 }
 
-// BeginDial counts a connection as open. It must already be counted in b's load. Pass the result to EndDial.
+// BeginDial counts a connection as open. The connection must already be counted in b's load. Pass the result to
+// EndDial.
 func (b *Backend) BeginDial(t *Thread) quota.Use {
 	b.Endpoint.LongLived.Add(1)
 	b.Endpoint.Open.Add(1)
@@ -105,8 +106,8 @@ func (b *Backend) EndDial(t *Thread, use quota.Use) {
 	b.Endpoint.connectionClosed(t)
 }
 
-// AdoptDial counts a connection that another process has handed over. It must already be counted in b's load. The
-// process that opened it has counted it in the request total.
+// AdoptDial counts a connection that another process has handed over. The connection must already be counted in b's
+// load. The request total is left alone, because the process that opened the connection has counted it there.
 func (b *Backend) AdoptDial(t *Thread) quota.Use {
 	use := b.BeginDial(t)
 	b.requests.Settle()

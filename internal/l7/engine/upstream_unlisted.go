@@ -25,8 +25,8 @@ import (
 )
 
 // A Pick phase may return an address that no pool lists. Such a backend borrows the settings of the request's pool, but
-// is not a member: the balancer, ejection and the per-backend metrics do not know about it. The engine remembers it
-// only to reuse its connections, and may forget it at any time.
+// is not a member: the balancer, ejection and the per-backend metrics do not know about it. The engine remembers the
+// backend only to reuse connections, and may forget the backend at any time.
 
 const (
 	maxUnlisted      = 32768            // how many such backends a worker remembers
@@ -108,8 +108,8 @@ func (x *Exchange) resolveUnlisted(pool *Pool, key unlistedKey, known *unlistedE
 	})
 }
 
-// selectAddress picks one of a name's addresses. It keeps the previous one unless a connection to it has failed, in
-// which case it takes the next.
+// selectAddress picks one of a name's addresses. It keeps the previous address, or moves on to the next if a connection
+// to the previous address has failed.
 func selectAddress(all []netip.Addr, port uint16, previous *Endpoint) config.Backend {
 	for i := range all {
 		all[i] = all[i].Unmap()
@@ -187,8 +187,8 @@ func (e *unlistedEntry) claimLookup(now time.Duration) bool {
 	return e.backend.Load().isAvoided() || now-time.Duration(last) >= nameLifetime && e.resolvedAt.CompareAndSwap(last, int64(now))
 }
 
-// backendIn returns the entry's backend, attached to this version of its pool so that the current limits apply. Its
-// connections survive a reload.
+// backendIn returns the entry's backend, attached to the given version of the pool so that the current limits apply.
+// The backend's connections survive a reload.
 func (e *unlistedEntry) backendIn(pool *Pool) *Backend {
 	b := e.backend.Load()
 	if b.Pool != pool {
@@ -209,7 +209,8 @@ func (t *unlistedTable) find(key unlistedKey, now time.Duration) *unlistedEntry 
 	return e
 }
 
-// add stores an entry and returns it, or returns an earlier one that leads to the same address.
+// add stores e and returns it, unless an earlier entry leads to the same address. In that case add returns the earlier
+// entry.
 func (t *unlistedTable) add(key unlistedKey, e *unlistedEntry, now time.Duration) *unlistedEntry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -253,7 +254,8 @@ func (t *unlistedTable) forget(key unlistedKey, now time.Duration) {
 	}
 }
 
-// remove forgets an entry. Its requests continue, and then their connections close. The caller holds mu.
+// remove forgets an entry. The requests at its backend continue, and their connections close afterwards. The caller
+// holds mu.
 func (t *unlistedTable) remove(key unlistedKey, now time.Duration) {
 	e := t.entries[key].backend.Load().Endpoint
 	delete(t.entries, key)

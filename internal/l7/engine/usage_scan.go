@@ -12,11 +12,11 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// When memory or a backend is full, the proxy has to find the client that holds most of it. Keeping per-client counts
-// would cost every request a map update, although limits are seldom reached. So requests count nothing. Instead, while
-// a limit is reached, a goroutine runs a usage scan in which each thread lists its requests; see Gather. For example,
-// if one network holds 190 of a backend's 200 connections while others wait, upstream_preempt.go ends some of its
-// requests.
+// When memory or a backend is full, the proxy has to find the client that uses the largest part. Keeping per-client
+// counts would cost every request a map update, although limits are seldom reached. So requests count nothing. Instead,
+// while a limit is reached, a goroutine runs a usage scan in which each thread lists its requests; see Gather. For
+// example, if one network holds 190 of a backend's 200 connections while others wait, upstream_preempt.go ends some of
+// that network's requests.
 
 // Gather calls f on each thread's loop, and concatenates the results. It returns nil if ctx ends first.
 func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) (all []T) {
@@ -54,7 +54,7 @@ func limitOf(p *QueueEntry, t *Thread) backendLimit {
 	return backendLimit{endpoint: b.Endpoint, longLived: !b.Pool.Config.Connections.DefaultPerBackend}
 }
 
-// starvedWaiter is a queue entry that has waited a long time. Only its thread may use entry.
+// starvedWaiter is a queue entry that has waited a long time. Only the waiter's own thread may use the field entry.
 type starvedWaiter struct {
 	entry   *QueueEntry
 	thread  *Thread
@@ -70,8 +70,8 @@ func hasWaiters(en *Engine) bool {
 		slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
-// starvedWaiters returns the entries that have waited longer than after, or than half of connections.wait if that is
-// less.
+// starvedWaiters returns the entries that have waited longer than a threshold. The threshold is the argument after, or
+// half of connections.wait if that is less.
 func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 	t.eachQueued(func(p *QueueEntry) {
 		waited, wait := p.waited(), p.pool.Config.Connections.Wait
@@ -97,8 +97,8 @@ type scannedHolder struct {
 	limit  backendLimit
 }
 
-// permitHolders lists the holders of permits for the limits in full. A request counts as stalled after stalledAfter
-// without progress.
+// permitHolders lists the holders of permits for the limits in the map full. A request counts as stalled once it has
+// made no progress for stalledAfter.
 func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter time.Duration) (all []scannedHolder) {
 	add := func(b *Backend, longLived bool, h PermitHolder) {
 		for _, l := range full[b.Endpoint] {
@@ -152,7 +152,8 @@ const (
 	pausedBytes     = 2 * HighWater // buffered for a body whose receiver is not reading
 )
 
-// AddRequestMemory adds the estimated memory of each request in progress to its client's entry in bytes.
+// AddRequestMemory adds the estimated memory of each request in progress to the entry for the request's client in the
+// map bytes.
 func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
 		if client := x.usageClient(); client.Network.IsValid() && x.internal == nil {
@@ -161,7 +162,8 @@ func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	}
 }
 
-// usageClient returns the client whose memory a request uses. Its network is invalid if a usage scan omits the request.
+// usageClient returns the client to which a request's memory is attributed. The client's network is invalid if a usage
+// scan omits the request.
 func (x *Exchange) usageClient() fairshare.Client {
 	if x.body != nil {
 		return x.body.owner
@@ -209,9 +211,9 @@ func (x *Exchange) unsentBytes() (n int) {
 type Loss uint8
 
 const (
-	LossOfStalled Loss = iota // it waits for its client to send or read
-	LossOfWork                // the backend works on it, or it is a tunnel or TCP connection
-	LossOfOthers              // the cache or a filter sent it, and other clients may need the response
+	LossOfStalled Loss = iota // the holder waits for its client to send or read
+	LossOfWork                // the backend is working on the request, or the holder is a tunnel or TCP connection
+	LossOfOthers              // the cache or a filter sent the request, and other clients may need the response
 )
 
 // PermitHolder is a request or TCP connection that counts in a limit.
@@ -222,8 +224,8 @@ type PermitHolder struct {
 	Preempt func() // must be called on the holder's own loop
 }
 
-// eachPermitHolder calls add for each holder of a permit at an endpoint that is full. A request counts as stalled after
-// stalledAfter without progress.
+// eachPermitHolder calls add for each holder of a permit at an endpoint that is full. A request counts as stalled once
+// it has made no progress for stalledAfter.
 func (t *Thread) eachPermitHolder(full func(*Endpoint) bool, stalledAfter time.Duration,
 	add func(_ *Backend, longLived bool, _ PermitHolder)) {
 	for _, x := range t.Active {
@@ -247,7 +249,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	waitsForClient := x.responsePaused || x.wait == waitRequestBody && !x.requestPaused && !x.allowsSilence()
 	switch {
 	case waitsForClient && x.Thread.Loop.Now()-max(x.progressAt, x.attemptedAt) >= stalledAfter:
-		h.Loss = LossOfStalled // a fetch keeps pace with its fastest reader, so if it stalls, none is reading
+		h.Loss = LossOfStalled // a fetch keeps pace with its fastest reader, so a stalled fetch means that nobody is reading
 	case !x.hasClient():
 		h.Loss = LossOfOthers
 	}
@@ -259,7 +261,7 @@ func (x *Exchange) permitHolder(stalledAfter time.Duration) PermitHolder {
 	return h
 }
 
-// waited returns the time in this queue, and in earlier ones of the same request.
+// waited returns how long the request has waited in this queue and in earlier queues.
 func (p *QueueEntry) waited() time.Duration {
 	waited := p.thread.Loop.Now() - p.position.Since
 	if x, ok := p.waiter.(*Exchange); ok {

@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// View is a configuration with the state of its backends. A request keeps its configuration
-// until it ends, but Exchange.useState can replace the state.
+// View is a configuration together with the state of its backends. A request keeps the same configuration from start to
+// end, but Exchange.useState can replace the state.
 type View struct {
 	*Snapshot
 	PoolViews         []poolView         // indexed by Pool.Index
@@ -49,8 +49,8 @@ func NewView(s *Snapshot, o ViewInputs) (*View, error) {
 	return v, nil
 }
 
-// serving returns the first pool that has a healthy backend, starting at p and following its fallbacks. If there is
-// none, it returns the first that has any backend to try, or else p.
+// serving returns the first pool that has a healthy backend, starting at p and following p's fallbacks. If there is no
+// such pool, serving returns the first pool that has any backend to try, or else p.
 func (v *View) serving(p *Pool) *Pool {
 	best := p
 	for p.Config.Fallback != "" && v.PoolViews[best.Index].availability != state.Available {
@@ -62,7 +62,8 @@ func (v *View) serving(p *Pool) *Pool {
 	return best
 }
 
-// FallBack returns the pool that serves p's requests. If that is not p, it counts a fallback and empties tried.
+// FallBack returns the pool that serves p's requests. If that pool is not p, FallBack counts a fallback and empties
+// tried.
 func (v *View) FallBack(t *Thread, p *Pool, tried *[]int) *Pool {
 	to := v.serving(p)
 	if to != p {

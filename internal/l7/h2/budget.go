@@ -62,8 +62,8 @@ func (b *Budget) roll(now Now) {
 	}
 }
 
-// Spend uses a token. It returns true if none was left, which means that the peer has exceeded the limit. A tenth of
-// the limit is refilled each second.
+// Spend uses a token. It returns true if no token was left, which means that the peer has exceeded the limit. A tenth
+// of the limit is refilled each second.
 func (b *Budget) Spend(now Now, limit int) bool {
 	if b.tokens > 0 {
 		b.tokens--

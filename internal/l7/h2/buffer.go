@@ -89,7 +89,7 @@ func takeBuffer() *buffer { return buffers.Get().(*buffer) }
 
 func (b *buffer) release() {
 	if cap(b.b) > 4*bufferSize {
-		return // a burst has enlarged it: leave it to the garbage collector
+		return // a burst has enlarged the buffer, so leave it to the garbage collector
 	}
 	b.empty()
 	buffers.Put(b)

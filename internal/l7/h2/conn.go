@@ -56,7 +56,7 @@ type Conn struct {
 	earlyPriorities *EarlyPriorities // nil until one arrives
 
 	// State of the peer.
-	settingsAcked  bool // it has acknowledged our SETTINGS
+	settingsAcked  bool // the peer has acknowledged our SETTINGS
 	peerConnect    bool
 	goawayReceived bool
 	peerStreams    uint32
@@ -100,8 +100,8 @@ func (c Config) withDefaults() *Config {
 	return &c
 }
 
-// New creates a connection and queues its first output: SETTINGS, for a client after the
-// preface. The input of a server has to begin with the preface.
+// New creates a connection and queues the first output, a SETTINGS frame. A client sends the preface before that frame,
+// and a server expects its input to begin with the preface.
 func New(config *Config, h Handler) *Conn {
 	c := newConn(config, h)
 	c.sendPreface()
@@ -161,8 +161,8 @@ func (c *Conn) Available() int {
 // Opened returns how many streams Open has opened so far.
 func (c *Conn) Opened() int { return int(c.nextID-1) / 2 }
 
-// Processed returns how many of the opened streams the peer may have processed, according
-// to its GOAWAY, or -1 without one.
+// Processed returns how many of the opened streams the peer may have processed, according to the peer's GOAWAY. The
+// result is -1 if no GOAWAY has arrived.
 func (c *Conn) Processed() int { return c.peerProcessed }
 
 // PeerHeaderList returns the maximum size of a header list that the peer accepts. Each
@@ -184,7 +184,7 @@ func (c *Conn) Streams() int { return len(c.streams) }
 // Stream returns the open stream with an ID, or nil.
 func (c *Conn) Stream(id uint32) *Stream { return c.streams[id] }
 
-// Each calls f for every open stream. f may reset it.
+// Each calls f for every open stream. f may reset the stream.
 func (c *Conn) Each(f func(*Stream)) {
 	for _, s := range c.streams {
 		f(s)
@@ -196,7 +196,7 @@ const drainPing = 0x6369727175652d31
 
 // Drain begins a graceful shutdown with two GOAWAYs. It sends a PING and the first GOAWAY at once. New streams are
 // still accepted until the peer acknowledges that PING, or the owner calls DrainNow. The PING comes first because
-// Python's h2 fails if one arrives after a GOAWAY.
+// Python's h2 fails if a PING arrives after a GOAWAY.
 func (c *Conn) Drain() {
 	if c.draining || c.err != nil {
 		return
@@ -210,8 +210,8 @@ func (c *Conn) Drain() {
 	c.output.b = appendGoaway(b, maxWindow, NoError, "")
 }
 
-// HoldEnds withholds the ends of all messages, including trailers, until it is called with false. The ends are then
-// sent before any later output, such as Drain's GOAWAY. A message whose end is withheld counts as Finished.
+// HoldEnds(true) withholds the ends of all messages, including trailers, until HoldEnds(false) is called. The ends are
+// then sent before any later output, such as Drain's GOAWAY. A message whose end is withheld counts as Finished.
 func (c *Conn) HoldEnds(on bool) {
 	c.endsHeld = on
 	if on || c.err != nil || c.transportFailed {

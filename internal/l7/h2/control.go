@@ -65,8 +65,8 @@ func (c *Conn) onWindow(f frame, p []byte) {
 	}
 }
 
-// smallUpdate is the size from which a WINDOW_UPDATE counts as useful. A client that reads
-// through a small buffer sends one for each read.
+// smallUpdate is the smallest increment at which a WINDOW_UPDATE counts as useful. A client that reads through a small
+// buffer sends a WINDOW_UPDATE for each read.
 const smallUpdate = 1 << 10
 
 // paysDebt reports whether a WINDOW_UPDATE of n is useful, meaning that it returns at least smallUpdate bytes that
@@ -129,7 +129,7 @@ func (c *Conn) onGoaway(f frame, p []byte) {
 	if !c.config.Client {
 		return
 	}
-	if last < maxWindow { // otherwise it is the first of two GOAWAYs
+	if last < maxWindow { // otherwise this frame is the first of two GOAWAYs
 		c.peerProcessed = int(last+1) / 2
 	}
 	code := ErrCode(binary.BigEndian.Uint32(p[4:]))

@@ -109,7 +109,7 @@ func (c *Conn) deliver(p []byte, end bool) {
 	if end {
 		s.flags |= recvEnd
 	}
-	s.pausedBytes += n // remove returns them to the window if the stream ends during the call
+	s.pausedBytes += n // if the stream ends during the call, remove returns these bytes to the window
 	c.handler.Data(s, p, end)
 	if s.has(removed) {
 		return
@@ -153,8 +153,8 @@ func (c *Conn) creditConn(n int64) {
 	}
 }
 
-// creditStream returns n bytes to a stream's window. An update can also resize the window: the first one enlarges it to
-// Config.StreamWindow, and the window shrinks when an update returns fewer bytes than were consumed.
+// creditStream returns n bytes to a stream's window. An update can also resize the window: the first update enlarges
+// the window to Config.StreamWindow, and an update that returns fewer bytes than were consumed shrinks it.
 func (c *Conn) creditStream(s *Stream, n int64) {
 	s.recvCredit += n
 	step, extra := s.recvTarget/2, c.ExtraWindow(s)
@@ -179,9 +179,9 @@ func (c *Conn) creditStream(s *Stream, n int64) {
 // Both are in bytes.
 const DefaultStreamWindow, MaxExtraWindow = 256 << 10, 16 << 20
 
-// EnlargeWindow sets by how many bytes the receive window of s exceeds Config.StreamWindow. It takes effect as the
-// handler consumes data. The connection's window changes by the same amount, so that a paused stream does not use up
-// the others' share. The total must stay below 2 GiB.
+// EnlargeWindow sets by how many bytes the receive window of s exceeds Config.StreamWindow. The change takes effect as
+// the handler consumes data. The connection's window changes by the same amount, so that a paused stream does not use
+// up the other streams' share. The total must stay below 2 GiB.
 func (c *Conn) EnlargeWindow(s *Stream, extra int64) { s.recvExtra = min(extra, MaxExtraWindow) }
 
 // ExtraWindow returns the enlargement that is in effect.

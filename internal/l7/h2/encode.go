@@ -7,9 +7,9 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// encoder encodes header sections (RFC 7541). Unlike hpack.Encoder it copies the strings
-// that it stores, because the memory of a request is reused. It adds only fields that occur
-// twice to the dynamic table, so that unique values do not evict repeated ones.
+// encoder encodes header sections (RFC 7541). Unlike hpack.Encoder it copies the strings that it stores, because the
+// memory of a request is reused. A field enters the dynamic table only on its second occurrence, so that unique values
+// do not evict repeated ones.
 type encoder struct {
 	shared bool // the connection carries requests of several clients
 
@@ -107,7 +107,7 @@ func (e *encoder) field(b []byte, name, value string) []byte {
 }
 
 // literal encodes a field as a literal. Huffman coding is used only for fields that enter the dynamic table, because
-// elsewhere it takes more time than it saves.
+// for other fields the coding takes more time than it saves.
 func (e *encoder) literal(b []byte, pattern byte, bits uint, k *knownField, value string, huffman bool) []byte {
 	b = appendInt(b, pattern, bits, uint64(k.index))
 	if k.index == 0 {

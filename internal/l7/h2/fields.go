@@ -34,16 +34,16 @@ const (
 	blockRefuse  // for a stream over the limit
 )
 
-// maxBlock bounds the encoded size of a header section, in bytes. It exceeds HeaderList, which bounds the decoded size,
-// so that a section that is somewhat too large fails only its own stream.
+// maxBlock bounds the encoded size of a header section, in bytes. This bound is larger than HeaderList, the bound on
+// the decoded size, so that a slightly oversized section fails only its own stream.
 func (c *Config) maxBlock() int { return max(128<<10, 2*int(c.HeaderList)) }
 
-// maxBlockFrames bounds the number of frames in a header section. It is enough for frames that are half full.
+// maxBlockFrames bounds the number of frames in a header section. The bound allows a section of maxBlock bytes in
+// frames that are half full.
 func (c *Config) maxBlockFrames() int { return c.maxBlock() / (frameSize / 2) }
 
 const (
-	// bombSize is the multiple of Config.HeaderList from which a header list counts as an
-	// attack.
+	// A header list counts as an attack once it reaches bombSize times Config.HeaderList.
 	bombSize = 4
 )
 
@@ -206,9 +206,8 @@ func (b *block) field(name, value string, response bool) {
 	b.head.Fields = append(b.head.Fields, Field{name, value})
 }
 
-// crumb collects a part of a split cookie (section 8.2.3). It reports whether Fields
-// already has a Cookie field. The parts are joined at the end, because joining each one
-// would take quadratic time.
+// crumb collects a part of a split cookie (section 8.2.3). It reports whether Fields already has a Cookie field. The
+// parts are joined at the end, because joining them one by one would take quadratic time.
 func (b *block) crumb(v string) bool {
 	if v == "" {
 		return true

@@ -2,10 +2,9 @@
 // and stream. It implements one side of a connection, turning received bytes into events and outgoing messages into
 // bytes. It uses no socket or clock.
 //
-// The owner passes received bytes to Conn.Receive, which calls the Handler. It writes the
-// result of Conn.Output, and reports to Conn.Advance how much was written. A Conn and its
-// Streams belong to one loop and use no locks. Start reading at Conn.Receive and
-// Conn.Output. Conn.Export and Import move a connection to another process.
+// The owner passes received bytes to Conn.Receive, which calls the Handler. The owner also writes the result of
+// Conn.Output, and reports to Conn.Advance how much was written. A Conn and its Streams belong to one loop and use no
+// locks. Start reading at Conn.Receive and Conn.Output. Conn.Export and Import move a connection to another process.
 //
 // The package guarantees that the Handler never receives a malformed message, and that a truncated message never looks
 // complete. Every buffer is bounded, provided that the owner stops reading from the peer while Conn.Congested is true.
@@ -55,8 +54,8 @@ type Handler interface {
 	// Closed reports the end of a stream, after which the handler must not use s. err is nil if both directions ended
 	// normally, and otherwise a *StreamError or the connection's error. Closed is not called after Reset.
 	Closed(s *Stream, err error)
-	// Refused reports a request that the Conn itself reset, because it was malformed or
-	// exceeded a limit. h contains what was parsed of it.
+	// Refused reports a request that the Conn itself reset, because the request was malformed or exceeded a limit. h
+	// holds as much of the head as was parsed.
 	Refused(id uint32, h *Head, err *StreamError)
 }
 
@@ -107,9 +106,8 @@ func (c ErrCode) String() string {
 // StreamError is the reason why a stream ended early.
 type StreamError struct {
 	Code   ErrCode
-	Remote bool // the peer reset the stream, or closed the connection before it processed the stream
-	// Unprocessed reports that the peer has not processed the request, so it may be
-	// repeated.
+	Remote bool // the peer reset the stream, or closed the connection before processing the stream
+	// Unprocessed reports that the peer has not processed the request, so the request may be repeated.
 	Unprocessed     bool
 	Goaway          bool // a GOAWAY without an error excluded the stream
 	ConnectionFault bool // a GOAWAY with an error excluded the stream, which may itself have been the cause
@@ -127,8 +125,8 @@ func (e *StreamError) Error() string {
 	return text + ": " + e.Code.String() + ": " + e.Reason
 }
 
-// ConnError is the reason why a connection ended. The output already contains the GOAWAY, so the owner should write it
-// and then close the connection.
+// ConnError is the reason why a connection ended. The output already contains the GOAWAY, so the owner should write the
+// output and then close the connection.
 type ConnError struct {
 	Code   ErrCode
 	Reason string

@@ -5,7 +5,7 @@ import "hash/maphash"
 // knownField contains what the encoder knows about a field name.
 type knownField struct {
 	name   string // in lower case
-	index  int    // its index in the static table, or 0
+	index  int    // the name's index in the static table, or 0
 	values []staticValue
 	flags  knownFlags
 	hash   uint32
@@ -74,7 +74,7 @@ var otherNames = map[string]knownFlags{
 
 const knownSlots = 512
 
-// knownNames is a hash table with linear probing. The encoder looks up every field in it.
+// knownNames is a hash table with linear probing, in which the encoder looks up every field.
 var knownNames = func() (t [knownSlots]*knownField) {
 	put := func(name string) *knownField {
 		i := slot(name)

@@ -37,7 +37,7 @@ func ParsePriority(value string) (Priority, bool) {
 	return Priority{offset: p.offset, sequential: p.sequential}, valid
 }
 
-// parseParameters parses a Priority header value, and marks the parameters that it sets as fixed.
+// parseParameters parses a Priority header value. The parameters present in the value are marked as fixed.
 func parseParameters(value string) (Priority, bool) {
 	p := Priority{sequential: true}
 	valid := structured.ParseDictionary(value, func(key string, v structured.Value) {
@@ -86,8 +86,8 @@ func (p Priority) Updated(signal Priority) Priority {
 }
 
 // BesideExpired adjusts p for a connection on which an old download has lost its priority. That download now has the
-// default urgency, so it would overtake less urgent responses that the client had ranked above it. To prevent that, a
-// priority that is less urgent than the default is raised to the default.
+// default urgency, so it would overtake less urgent responses, even those that the client had ranked above the
+// download. To prevent that, a priority that is less urgent than the default is raised to the default.
 func (p Priority) BesideExpired() Priority {
 	if p.Urgency() > defaultUrgency {
 		return Priority{}
@@ -105,8 +105,8 @@ func (p Priority) Overridden(value string) Priority {
 	return set
 }
 
-// EarlyPriorities keeps the last 128 PRIORITY_UPDATE frames that arrived before their requests. They override the
-// request's Priority header (RFC 9218, section 7). The zero value is empty, and Take may be called on nil.
+// EarlyPriorities keeps the last 128 PRIORITY_UPDATE frames that arrived before their requests. Such a frame overrides
+// the request's Priority header (RFC 9218, section 7). The zero value is empty, and Take may be called on nil.
 type EarlyPriorities struct{ updates []earlyPriority }
 
 const maxEarlyPriorities = 128
@@ -125,8 +125,8 @@ func (e *EarlyPriorities) Put(id uint64, p Priority) {
 	e.updates = append(e.updates, earlyPriority{id, p})
 }
 
-// Take returns the initial priority for the request h on a stream: an early update if there is one, or else the one in
-// its header.
+// Take returns the initial priority for the request h on a stream: an early update if there is one, or else the
+// priority in the request's header.
 func (e *EarlyPriorities) Take(id uint64, h *Head) Priority {
 	if p, found := e.remove(id); found {
 		return p
@@ -197,8 +197,8 @@ func (c *Conn) SetPriority(s *Stream, p Priority) {
 }
 
 // ExpirePriorities drops the priority of each stream that was opened before the given time and has more than
-// ShortOutput queued, even if a backend set that priority. Event streams queue little and delay no others, so they keep
-// theirs.
+// ShortOutput queued, even if a backend set that priority. Event streams queue little and delay no other streams, so
+// they keep their priority.
 func (c *Conn) ExpirePriorities(before Now) {
 	c.hasExpired = false
 	for _, s := range c.streams {

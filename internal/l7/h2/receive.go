@@ -60,8 +60,7 @@ func (c *Conn) readFrame(p []byte) []byte {
 	return p[n:]
 }
 
-// bytesNeeded returns how many bytes of the frame in b have to arrive before it can be
-// processed.
+// bytesNeeded returns how many bytes of the frame in b have to arrive before the frame can be processed.
 func (c *Conn) bytesNeeded(b []byte) int {
 	if len(b) < headerLen {
 		return headerLen
@@ -149,8 +148,8 @@ func (c *Conn) countEmptyFrame() {
 // countReset counts a stream against Config.Resets, after it ended early through the peer's fault.
 func (c *Conn) countReset() { c.countResets(1) }
 
-// CountReset counts a stream that the owner had to Reset because of the peer. Without it,
-// such streams would evade Config.Resets.
+// CountReset counts a stream that the owner had to Reset because of the peer. Without this call, such streams would
+// evade Config.Resets.
 func (c *Conn) CountReset() { c.countReset() }
 
 func (c *Conn) countResets(n int) {

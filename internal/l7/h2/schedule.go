@@ -12,8 +12,8 @@ const maxOvertaken = 16 * frameSize
 
 // ShortOutput is the most that an event stream or a small response normally has queued, in bytes. A stream with so
 // little output is sent regardless of priority as soon as Conn.overtaken reaches half of maxOvertaken. Without this
-// rule, the stream would have to reach the head of the ring first. Each low-priority download ahead of it would delay
-// it by the time that it takes to send maxOvertaken bytes.
+// rule, the stream would have to reach the head of the ring first, and would wait for maxOvertaken bytes to be sent for
+// each low-priority download ahead of it.
 const ShortOutput = 1 << 10
 
 // pump moves DATA frames into the output.
@@ -55,7 +55,7 @@ func (c *Conn) nextSender() *Stream {
 
 // mostUrgent picks the next stream by RFC 9218, section 10. Among the most urgent streams, the incremental ones
 // alternate with each other and with the oldest sequential one. A stream that has only its end left to send goes first,
-// because that costs nothing.
+// because sending the end costs nothing.
 func (c *Conn) mostUrgent() *Stream {
 	var incremental, sequential, first *Stream // first is whichever of the other two has waited longer
 	urgency := int8(maxUrgency)
@@ -99,12 +99,12 @@ func (c *Conn) Precedes(s *Stream) bool {
 	return c.senders != nil
 }
 
-// HasSenders reports whether any stream has queued output that its own window allows it to send.
+// HasSenders reports whether any stream has queued output and enough stream window to send some of it.
 func (c *Conn) HasSenders() bool { return c.senders != nil }
 
-// Allow limits the output, including what it holds now, to n bytes, rounded up to the end of a frame. Further DATA
-// waits on the streams until the next call, so that more urgent data can overtake it. If Allow is never called, there
-// is no limit.
+// Allow limits the output to n bytes, rounded up to the end of a frame. The bytes already in the output count towards
+// n. Further DATA waits on the streams until the next call, so that more urgent data can overtake it. If Allow is never
+// called, there is no limit.
 func (c *Conn) Allow(n int) { c.allowance = int64(n - c.pending()) }
 
 // Allows reports whether n more bytes of DATA are within the limit of Allow.
@@ -116,7 +116,7 @@ func (c *Conn) eachSender(yield func(*Stream) bool) {
 	}
 }
 
-// addSender adds s to the end of the ring of senders if it is sendable.
+// addSender adds s to the end of the ring of senders if s is sendable.
 func (c *Conn) addSender(s *Stream) {
 	if s.has(sending|removed|sendEnd) || !c.sendable(s) {
 		return

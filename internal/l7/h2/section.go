@@ -3,7 +3,7 @@ package h2
 import "errors"
 
 // Section validates the header fields of HTTP/3 requests, which follow the same rules as in HTTP/2 (RFC 9114, sections
-// 4.2 and 4.3). The decoder passes it each field of a header or trailer section.
+// 4.2 and 4.3). The decoder calls Add for each field of a header or trailer section.
 type Section struct {
 	config *Config
 	block  block
@@ -41,7 +41,7 @@ func (s *Section) End(end bool) (*Head, error) {
 // Clear forgets the last section, whose Head becomes invalid.
 func (s *Section) Clear() { s.block.reset() }
 
-// Cost returns how many resets the section counts as, because decoding an oversized one is wasted work.
+// Cost returns how many resets the section counts as. An oversized section counts because decoding it is wasted work.
 func (s *Section) Cost() int { return s.block.cost() }
 
 // LowerName returns a field name in lower case. It allocates nothing for common names.

@@ -13,16 +13,16 @@ const (
 	outLimit = 256 << 10
 	// lowMark is the size of a stream's queue at which StreamWritable is called.
 	lowMark = 32 << 10
-	// A DATA frame smaller than smallFrame earns the peer no allowance for empty frames, unless it empties the stream's
-	// queue. Otherwise a peer could earn unlimited allowance by granting a window of one byte at a time.
+	// A DATA frame smaller than smallFrame earns the peer no allowance for empty frames, unless the frame empties the
+	// stream's queue. Otherwise a peer could earn unlimited allowance by granting a window of one byte at a time.
 	smallFrame = 256
 	// A write of fewer than smallPiece bytes is worth an extra copy into the queue, where it can share a frame with
 	// later writes.
 	smallPiece = 1 << 10
 )
 
-// Output returns the bytes to write next, including DATA of the streams. They are valid
-// until the next call of any method.
+// Output returns the bytes to write next, including the streams' DATA frames. The bytes are valid until the next call
+// of any method.
 func (c *Conn) Output() []byte {
 	if c.transportFailed {
 		return nil
@@ -59,8 +59,8 @@ func (c *Conn) pending() int {
 	return len(c.output.b) - c.outputWritten
 }
 
-// Congested reports that the peer causes more output than it reads. The owner has to stop
-// reading from it until Congested returns false.
+// Congested reports that the peer causes more output than it reads. The owner has to stop reading from the peer until
+// Congested returns false.
 func (c *Conn) Congested() bool { return c.pending() >= outLimit }
 
 // sendQueued moves one frame of s, which has left the ring of senders, into the output.
@@ -129,7 +129,7 @@ func (c *Conn) Write(s *Stream, p []byte, end bool) { c.write(s, p, end, outTarg
 
 // AppendWrite is like Write, for a transport that has room for all of p. It appends the pending output to dst, followed
 // by as many frames of p as the windows permit, and queues the rest. The owner must write the result before any later
-// output. Unlike Output, it does not call the Handler.
+// output. Unlike Output, AppendWrite does not call the Handler.
 func (c *Conn) AppendWrite(dst []byte, s *Stream, p []byte, end bool) []byte {
 	c.outputBuffer()
 	c.endBatch()
@@ -144,7 +144,7 @@ func (c *Conn) AppendWrite(dst []byte, s *Stream, p []byte, end bool) []byte {
 // AppendSize returns how many bytes AppendWrite appends at most for n bytes of data.
 func (c *Conn) AppendSize(n int) int { return c.pending() + n + (n/frameSize+1)*headerLen }
 
-// write adds frames to the output while it is shorter than target.
+// write adds frames to the output as long as the output is shorter than target.
 func (c *Conn) write(s *Stream, p []byte, end bool, target int) {
 	if s.has(removed|sendEnd|endQueued) || c.err != nil || c.transportFailed {
 		return
@@ -213,7 +213,7 @@ func (c *Conn) endBatch() {
 // section is a header section that is being encoded.
 type section struct {
 	stream   *Stream
-	at       int  // the offset of its frame header in the output
+	at       int  // the offset of the section's frame header in the output
 	deferred bool // these are trailers that must be queued, behind data or because of HoldEnds
 }
 

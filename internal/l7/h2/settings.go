@@ -83,8 +83,7 @@ func (c *Conn) setting(id uint16, v uint32) {
 	}
 }
 
-// setWindow changes the send windows of all streams. They may become negative (section
-// 6.9.2).
+// setWindow changes the send windows of all streams. A window may become negative (section 6.9.2).
 func (c *Conn) setWindow(v uint32) {
 	if v > maxWindow {
 		c.fail(FlowControlError, "INITIAL_WINDOW_SIZE over 2^31-1")

@@ -2,8 +2,8 @@ package h2
 
 import "time"
 
-// State is a connection on its way to another process. Conn.Export creates it, and Import
-// continues it. Its JSON form is a contract between releases, so it mirrors no private type.
+// State is a connection on its way to another process. Conn.Export creates the State, and Import continues the
+// connection from it. The JSON form is a contract between releases, so State mirrors no private type.
 type State struct {
 	Client   bool          `json:"client,omitempty"`
 	Settings SettingsState `json:"settings"`
@@ -19,8 +19,8 @@ type State struct {
 	Frame       []byte    `json:"frame,omitempty"`        // beginning of an incomplete frame
 	Data        DataState `json:"data,omitzero"`
 	RecvWindow  int64     `json:"recv_window,omitempty"`
-	// RecvCredit counts the consumed bytes that no WINDOW_UPDATE has returned yet. It is negative while the window
-	// shrinks.
+	// RecvCredit counts the consumed bytes that no WINDOW_UPDATE has returned yet. The count is negative while the
+	// window shrinks.
 	RecvCredit int64       `json:"recv_credit,omitempty"`
 	Budget     BudgetState `json:"budget,omitzero"`
 
@@ -56,15 +56,15 @@ type SettingsState struct {
 
 // PeerState is what the peer has announced and acknowledged.
 type PeerState struct {
-	Settings   bool   `json:"settings,omitempty"` // its SETTINGS have arrived
-	Acked      bool   `json:"acked,omitempty"`    // it has acknowledged ours
+	Settings   bool   `json:"settings,omitempty"` // the peer's SETTINGS have arrived
+	Acked      bool   `json:"acked,omitempty"`    // the peer has acknowledged our SETTINGS
 	Streams    uint32 `json:"streams,omitempty"`
 	Window     uint32 `json:"window,omitempty"`
 	HeaderList uint32 `json:"header_list,omitempty"`
 	Connect    bool   `json:"connect,omitempty"`
 	Pongs      int    `json:"pongs,omitempty"`
 	Goaway     bool   `json:"goaway,omitempty"`
-	Processed  *int   `json:"processed,omitempty"` // requests that its final GOAWAY includes
+	Processed  *int   `json:"processed,omitempty"` // requests covered by the peer's final GOAWAY
 }
 
 // DataState is the rest of a DATA frame whose header has arrived.
@@ -92,12 +92,12 @@ type DecoderState struct {
 	Table []byte `json:"table,omitempty"` // a header block (RFC 7541) that inserts the entries
 }
 
-// EncoderState is the size of the HPACK encoder's table. The entries are not handed over. No index refers to them any
-// more, and the peer's decoder evicts them when it needs room.
+// EncoderState is the size of the HPACK encoder's table. The entries are not handed over. The new encoder never refers
+// to the old entries, and the peer's decoder evicts them when it needs room.
 type EncoderState struct {
 	Limit   uint32 `json:"limit"`
 	Resized bool   `json:"resized,omitempty"` // the next header block has to announce Limit
-	Cleared bool   `json:"cleared,omitempty"` // it must announce a size of 0 before that
+	Cleared bool   `json:"cleared,omitempty"` // that block must announce a size of 0 first
 }
 
 // StreamState is an open stream.

@@ -54,8 +54,8 @@ func (c *Conn) Export(now Now) *State {
 	return s
 }
 
-// exportStreams exports and removes all streams. They are not returned to the pool, so that a late call on one of them
-// cannot affect another connection's stream.
+// exportStreams exports and removes all streams. They are not returned to the pool, so that a late call on an exported
+// stream cannot affect another connection's stream.
 func (c *Conn) exportStreams(now Now) []StreamState {
 	all := slices.Grow([]StreamState(nil), len(c.streams))
 	for c.senders != nil {

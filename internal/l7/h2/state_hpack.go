@@ -10,15 +10,15 @@ import (
 // 4.1).
 const entryOverhead = 32
 
-// exportDecoder reads d's dynamic table, and destroys it in the process. hpack.Decoder gives no access to its table, so
-// this function makes it decode a reference to each entry.
+// exportDecoder reads d's dynamic table, and destroys the table in the process. hpack.Decoder gives no access to its
+// table, so exportDecoder makes d decode a reference to each entry.
 func exportDecoder(d *hpack.Decoder) DecoderState {
 	scratch := takeBuffer()
 	defer scratch.release()
 	entries := make([]hpack.HeaderField, 0, 16)
 	d.SetEmitEnabled(true)
 	d.SetEmitFunc(func(f hpack.HeaderField) { entries = append(entries, f) })
-	for hasEntry(d, len(entries), scratch.b) { // each call appends one
+	for hasEntry(d, len(entries), scratch.b) { // each call appends one entry
 	}
 	d.SetEmitEnabled(false)
 	s := DecoderState{Limit: probeLimit(d, scratch.b)}

@@ -78,7 +78,7 @@ func (c *Conn) Room(s *Stream, transportRoom int) int {
 	return int(max(0, min(free, s.sendWindow, c.sendWindow)))
 }
 
-// Sent returns how many body bytes were sent. It shows whether the peer makes progress.
+// Sent returns how many body bytes were sent. The count shows whether the peer makes progress.
 func (s *Stream) Sent() int64 { return s.sent }
 
 // Finished reports whether the end of our message was sent or queued.
