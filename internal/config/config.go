@@ -26,12 +26,12 @@ import (
 	"github.com/cirque-lb/lb/l7/setting"
 )
 
-// Config is a whole configuration with every default filled in. Parse builds it, and
-// it never changes afterwards. Slices keep the document's order.
+// Config is a whole configuration with every default filled in. A Config never changes once Parse has built it. Slices
+// keep the document's order.
 //
-// A field's comment describes its key to operators: Schema, the reference and the manual page are generated from it.
-// Its first sentence also appears in examples/full.yaml, so it must fit in 110 bytes. A default that no tag can express
-// comes last, as "Default: TEXT."
+// A field's comment describes the field's key to operators: Schema, the reference and the manual page are generated
+// from these comments. A comment's first sentence also appears in examples/full.yaml, and so must fit in 110 bytes. A
+// default that no tag can express comes last, as "Default: TEXT."
 type Config struct {
 	// Name, address and directories of this node.
 	Node NodeSettings `yaml:"node"`

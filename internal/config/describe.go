@@ -9,8 +9,8 @@ import (
 )
 
 // descriptionsText holds the comments of all fields that a configuration can set, and of the filters' settings types.
-// It is a JSON object with keys such as "package.Type.Field". `go test ./internal/config -run Descriptions -update`
-// generates it from the source.
+// The text is a JSON object with keys such as "package.Type.Field", and is generated from the source by
+// `go test ./internal/config -run Descriptions -update`.
 //
 //go:embed descriptions.json
 var descriptionsText []byte

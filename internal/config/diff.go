@@ -53,8 +53,8 @@ func (c Change) String() string {
 }
 
 // Diff lists the changes from old to new, including defaults, in the order of the fields. It identifies objects and
-// routes by name, and backends by address. The list is empty only if the two are Equal. A nil Config counts as an empty
-// one.
+// routes by name, and backends by address. The list is empty only if the two configurations are Equal. A nil Config
+// counts as an empty configuration.
 func Diff(old, new *Config) []Change {
 	d := differ{}
 	if old == nil {
@@ -114,8 +114,8 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	}
 }
 
-// object compares two objects. If equal says that they differ but the walk finds no changed key, the whole object is
-// reported as changed, so that no change is ever hidden.
+// object compares two objects. If the function equal says that they differ but the walk finds no changed key, the whole
+// object is reported as changed, so that no change is ever hidden.
 func (d *differ) object(path string, old, new reflect.Value) {
 	if equal(old, new) {
 		return
@@ -302,7 +302,7 @@ func (d *differ) byIdentity(path string, old, new []reflect.Value, identity func
 }
 
 // withoutShared returns the elements of list that are not also in other, compared by memory address. Successive
-// configurations share their unchanged pools, which need no comparison.
+// configurations share their unchanged pools, so those pools need no comparison.
 func withoutShared(list, other []reflect.Value) []reflect.Value {
 	shared := make(map[uintptr]bool, len(other))
 	for _, v := range other {

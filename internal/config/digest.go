@@ -5,9 +5,9 @@ import (
 	"reflect"
 )
 
-// Digests returns a digest of each object by its path, such as pools.app, so that nodes can compare their files without
-// sending them. Like Equal, it ignores comments and layout. It also ignores the bind addresses of listeners and pools,
-// which may differ between nodes.
+// Digests returns a digest of each object, keyed by the object's path, such as pools.app. Nodes can thus compare their
+// files without sending them. Like Equal, Digests ignores comments and layout. It also ignores the bind addresses of
+// listeners and pools, because these may differ between nodes.
 func (c *Config) Digests() map[string][sha256.Size]byte {
 	all := map[string][sha256.Size]byte{"routes": digestValue(c.Routes), "acme": digestValue(c.ACME), protectSection: c.ProtectDigest()}
 	for _, l := range c.Listeners {

@@ -149,7 +149,8 @@ func newFileEdit(files []part, file int, pool string) (*edit, error) {
 	return e, nil
 }
 
-// openList finds the list of backends. If a single backend is written without a list, it first adds brackets around it.
+// openList finds the list of backends. If a single backend is written without a list, openList first adds brackets
+// around that backend.
 func (e *edit) openList() error {
 	n := e.doc.find("pools", e.pool, "backends")
 	if at, ok := e.single(n); ok {
@@ -255,8 +256,8 @@ func (e *edit) item(i int) span {
 	return span{e.tokenSpan(first).start, e.tokenSpan(last).end}
 }
 
-// lastToken returns an element's last token, given its first. In flow style the element ends at a comma or bracket; in
-// block style it ends at the next dash or outer key.
+// lastToken returns an element's last token, given the first token. In flow style the element ends at a comma or
+// bracket; in block style it ends at the next dash or outer key.
 func (e *edit) lastToken(first *token.Token) *token.Token {
 	depth := 0
 	last := first
@@ -314,7 +315,7 @@ func (e *edit) addFlow(b string) {
 	e.replace(last.end, last.end, ", "+b)
 }
 
-// addBlock writes a line below the last element, indented like it.
+// addBlock writes a line below the last element, with the same indentation.
 func (e *edit) addBlock(b string) {
 	last := e.item(len(e.list.Values) - 1)
 	end := e.lineEnd(last.end)
@@ -337,7 +338,7 @@ func (e *edit) removeFlow(i int) {
 	e.replace(item.start, item.end, "")
 }
 
-// removeBlock removes the element's lines. If it was the only element, it leaves [] in their place.
+// removeBlock removes the element's lines. If the list becomes empty, [] takes their place.
 func (e *edit) removeBlock(i int) {
 	item := e.item(i)
 	start, end := e.lineStart(item.start), e.lineEnd(item.end)

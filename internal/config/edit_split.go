@@ -34,8 +34,8 @@ func Protect(doc []byte) []byte {
 	return nil
 }
 
-// Join combines settings and objects into one document. Parse gives the same result for it as ParseWith does for the
-// two.
+// Join combines settings and objects into one document. Parse gives the same result for the combined document as
+// ParseWith does for the two separate ones.
 func Join(settings, objects []byte) []byte {
 	own := bytes.TrimRight(sections(parts("", settings)[0].text, settingsBeside(objects)), "\n")
 	return slices.Concat(own, []byte("\n"), Objects(objects)) // in block style, without --- or braces around the objects
@@ -80,8 +80,8 @@ func withoutEnd(text []byte) []byte {
 	return text
 }
 
-// sectionStart returns the index of the first comment line directly above a key's line, or line itself if there is
-// none.
+// sectionStart returns the index of the first comment line directly above a key's line. If there is no such comment, it
+// returns line.
 func sectionStart(lines [][]byte, line int) int {
 	for line > 0 && bytes.HasPrefix(bytes.TrimLeft(lines[line-1], " \t"), []byte("#")) {
 		line--

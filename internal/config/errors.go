@@ -17,9 +17,9 @@ type Error struct {
 	Column  int    `json:"column,omitempty"`
 	Width   int    `json:"width,omitempty"` // characters that the caret underlines
 	Message string `json:"message"`
-	Hint    string `json:"hint,omitempty"`    // what to do about it, or the most similar valid name
+	Hint    string `json:"hint,omitempty"`    // how to fix the problem, or the most similar valid name
 	Excerpt string `json:"excerpt,omitempty"` // the offending line, or the part of a long line around the position
-	// Fatal marks a note about something that makes requests fail. Its Message contains no secrets.
+	// Fatal marks a note about something that makes requests fail. The Message of such a note contains no secrets.
 	Fatal bool `json:"fatal,omitempty"`
 
 	before int // number of characters in the line before Excerpt
@@ -117,7 +117,7 @@ func printable(line []rune) string {
 // Errors holds all errors in a document, ordered by position.
 type Errors []*Error
 
-// maxShown bounds the number of errors that Error prints. The slice still holds all of them.
+// maxShown bounds the number of errors that Error prints. The slice still holds all errors.
 const maxShown = 50
 
 func (es Errors) Error() string {

@@ -23,8 +23,8 @@ func readsLikeOwned(name string) bool {
 	return false
 }
 
-// readsLike compares without allocation, because it runs for each header of a request. field
-// is in lower case.
+// readsLike compares without allocating, because the comparison runs for each header of a request. field is in lower
+// case.
 func readsLike(name, field string) bool {
 	for i := range len(field) {
 		c := name[i]

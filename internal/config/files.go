@@ -16,12 +16,12 @@ import (
 	"github.com/cirque-lb/lb/internal/certfile"
 )
 
-// SystemCAs is the pseudo file name under which a configuration's files hold the host's CA certificates. Pools with tls
-// but without ca use them. No real file can have this name.
+// SystemCAs is the pseudo file name under which a configuration's files hold the host's CA certificates. A pool that
+// sets tls but not ca uses these certificates. No real file can have this name.
 const SystemCAs = "\x00system-cas"
 
-// maxFiles bounds the total size of all files of a configuration, in bytes.
-// It has room for 100 000 RSA certificates with their chains and keys.
+// maxFiles bounds the total size of all files of a configuration, in bytes. The bound leaves room for 100 000 RSA
+// certificates with their chains and keys.
 const maxFiles = 640 << 20
 
 // BuildTime returns how much to add to a timeout for building a configuration with this text and these files. The
@@ -38,16 +38,16 @@ func BuildTime(text []byte, files map[string][]byte) time.Duration {
 // fileGroup is a set of files that are used and checked together, such as a certificate and its key.
 type fileGroup struct {
 	files []fileName
-	local bool // they belong to the node, so a cluster does not share them
+	local bool // the files belong to the node, so a cluster does not share them
 	list  bool // the file is a list of networks
 	// check validates the contents. It returns the index of the faulty file with a code and a message, or an empty code
 	// if all are valid.
 	check func(contents [][]byte) (at int, code, message string)
-	// judge, if set, replaces check. Its errors already carry their positions.
+	// judge, if set, replaces check. The errors that judge returns already carry their positions.
 	judge func(o FileOptions, contents map[string][]byte) error
 }
 
-// fileName is a file name and the position at which the document names it.
+// fileName is a file name and the position of that name in the document.
 type fileName struct {
 	name string
 	at   Error // only the position is set
@@ -143,9 +143,9 @@ func (v *validator) poolFiles(p *Pool) (all []fileGroup) {
 }
 
 // SharedFiles yields the names of the files whose contents belong to a shared configuration, possibly with duplicates.
-// These are all files that ReadFiles reads, except SystemCAs and those named by the node's settings or by acme. For a
-// directory whose listing is in contents, it yields the directory's name and then the names of the certificates and
-// keys in it.
+// These are all files that ReadFiles reads, except SystemCAs and the files named by the node's settings or by acme. For
+// a directory whose listing is in contents, SharedFiles yields the directory's name and then the names of the
+// certificates and keys in the directory.
 func (c *Config) SharedFiles(contents map[string][]byte) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, g := range c.files {
@@ -285,7 +285,7 @@ func checkCRL(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// wholePEM returns an error if PEM parsers would silently skip a block in text: a damaged one, or the last one in a
+// wholePEM returns an error if PEM parsers would silently skip a block in text: a damaged block, or the last block in a
 // file that is still being written. A chain would then lack its intermediate CA.
 func wholePEM(text []byte) error {
 	block, rest := pem.Decode(text)
@@ -329,7 +329,7 @@ type FileOptions struct {
 	Read func(name string) ([]byte, error)
 	// Known holds contents that passed the checks before, such as those in use. Unchanged files are not checked again.
 	Known map[string][]byte
-	// Refused lists the files whose new contents must be treated as invalid. It maps each file name to the reason.
+	// Refused maps each file whose new contents must be treated as invalid to the reason.
 	Refused map[string]string
 	// Filters check the files that filters name. Pass the same map as in Options.
 	Filters map[string]func(Node) error
@@ -371,9 +371,8 @@ func (c *Config) ReadFiles(o FileOptions) (map[string][]byte, error) {
 	return r.contents, r.errs.sorted()
 }
 
-// CheckKeyFile reads cluster.key_file, if the document names one, and passes its content to
-// parse. ReadFiles omits this file, because the workers must not get the keys. The error is an
-// Errors with the place in the document.
+// CheckKeyFile reads cluster.key_file, if the document sets that key, and passes the file's content to parse. ReadFiles
+// omits this file, because the workers must not get the keys. The error is an Errors with the place in the document.
 func (c *Config) CheckKeyFile(read func(name string) ([]byte, error), parse func(content []byte) error) error {
 	if c.keyFile.name == "" {
 		return nil
@@ -458,8 +457,8 @@ func (r *fileReader) readDirectory(f fileName) (groups []*fileGroup) {
 	return groups
 }
 
-// right checks a group of files, records its errors, and reports whether it is valid. If wasGroup is set, the files
-// were checked together before, so the check is skipped if their contents are unchanged.
+// right checks a group of files, records any errors, and reports whether the group is valid. If wasGroup is set, the
+// files were checked together before, so the check is skipped if their contents are unchanged.
 func (r *fileReader) right(g *fileGroup, wasGroup bool) bool {
 	ok, same := true, wasGroup
 	contents := make([][]byte, len(g.files))

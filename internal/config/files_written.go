@@ -13,9 +13,9 @@ import (
 var fileKeys = []string{"file", "cert", "key", "ca", "client_ca", "client_crl"}
 
 // WrittenFiles returns the values in a text that could be names from Config.SharedFiles. A client must not trust the
-// node, so it uses this set to check which files the node may ask for. The client knows neither the node's settings nor
-// its filters, so every filter setting counts as a possible name; comments and route paths do not. An included file
-// that is not valid YAML contributes nothing.
+// node, and so uses this set to check which files the node may ask for. The client knows neither the node's settings
+// nor the node's filters, so every filter setting counts as a possible name; comments and route paths do not. An
+// included file that is not valid YAML contributes nothing.
 func WrittenFiles(text []byte) map[string]bool {
 	names := writtenFiles{}
 	for _, p := range parts("", text) {

@@ -212,7 +212,7 @@ var keyHints = map[string]string{
 const noUnlimited = "lbd has no unlimited timeouts; write a long one, such as "
 
 // valueHints suggests replacements for invalid values. At is the key's path, and Text is a regular expression for the
-// value, whose first group the hint can use as $1.
+// value. The hint can use the expression's first group as $1.
 var valueHints = []struct{ At, Text, write string }{
 	{"listeners.*.protocol", `udp`, "UDP needs no proxy: write services: { NAME: { bind: ADDRESS, protocol: udp, pool: NAME } }"},
 	{"listeners.*.protocol", `(?i)(ssl|tls.+)`, "write https or tls to terminate TLS here, or tcp to pass it through"},
@@ -453,7 +453,8 @@ func hintForVariable(place, text string) string {
 	return variableHints.FindString(text)
 }
 
-// hintForValue returns the hint from valueHints for an invalid value, or its last argument if no hint matches.
+// hintForValue returns the hint from valueHints for an invalid value. If no hint matches, the result is the argument
+// otherwise.
 func hintForValue(place, text, otherwise string) string {
 	for _, s := range valueHints {
 		if s.At != place {
@@ -469,7 +470,7 @@ func hintForValue(place, text, otherwise string) string {
 
 var compiledHints sync.Map // maps an expression to its *regexp.Regexp
 
-// wholeText compiles a hint's expression on first use, anchored so that it must match the whole value.
+// wholeText compiles a hint's expression on first use. The expression is anchored, and so must match the whole value.
 func wholeText(expression string) *regexp.Regexp {
 	re, ok := compiledHints.Load(expression)
 	if !ok {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// nearest returns a hint with the most similar candidate. Without a similar one, it lists
-// the candidates if they are few.
+// nearest returns a hint that names the candidate most similar to word. If no candidate is similar, the hint lists all
+// candidates, provided that there are only a few.
 func nearest(word string, candidates []string) string {
 	best, bestDistance := "", max(2, len(word)/3)+1
 	for _, c := range candidates[:min(len(candidates), 1000)] {

@@ -74,7 +74,7 @@ func (h *Host) runDir() string {
 	return h.private("run")
 }
 
-// private returns a directory for this user in /tmp. The code that creates it checks the owner.
+// private returns a directory for this user in /tmp. The code that creates the directory checks the owner.
 func (h *Host) private(what string) string {
 	return path.Join("/tmp", "lbd-"+strconv.Itoa(h.UID), what)
 }

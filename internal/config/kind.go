@@ -98,7 +98,7 @@ func scalarKind(t reflect.Type) string {
 }
 
 // presetOf returns a key's default as a JSON value. It returns nil if there is no default, or if only the field's
-// comment describes it.
+// comment describes the default.
 func presetOf(t reflect.Type, f field) any {
 	preset := f.preset
 	if preset == "" {
@@ -119,7 +119,7 @@ func presetOf(t reflect.Type, f field) any {
 	return preset
 }
 
-// zeroText returns the zero value as a document would write it, or "" if a document cannot write it.
+// zeroText returns the zero value as written in a document, or "" if a document cannot express that value.
 func zeroText(t reflect.Type, f field) string {
 	scalar := t.Kind() != reflect.String && t.Kind() != reflect.Slice && scalarReader(t) != nil
 	for word, value := range f.words {

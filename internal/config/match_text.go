@@ -10,8 +10,8 @@ import (
 
 // This file renders the conditions of a route in one line, for operators and as the label of its metrics.
 
-// MatchKey identifies a route across processes. It includes all values in the conditions, which can be secrets, so it
-// must not be displayed.
+// MatchKey identifies a route across processes. The key includes all values in the conditions. Those values can be
+// secrets, so the key must not be displayed.
 func MatchKey(m Match) string {
 	return renderMatch(m, func(name, value string) string { return name + "=" + value })
 }

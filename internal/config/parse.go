@@ -20,19 +20,19 @@ type Options struct {
 	// Host determines some defaults. If it is nil, the host and user of this process apply.
 	Host *Host
 	// Notes receives warnings about valid settings that are probably mistakes, such as a route that no request can
-	// reach. If it is nil, these checks are skipped.
+	// reach. If Notes is nil, these checks are skipped.
 	Notes *Errors
 	// Previous is an earlier result that was parsed with the same Filters, or nil. Routes, pools and certificates whose
-	// text is unchanged are reused from it. This saves time and memory, and does not change the result.
+	// text is unchanged are reused from Previous. Reuse saves time and memory, and does not change the result.
 	Previous *Config
 }
 
-// objectSections are the sections that belong to the shared configuration after an adoption. The others are the node's
-// settings, and stay in its file.
+// objectSections are the sections that belong to the shared configuration after an adoption. The other sections are the
+// node's settings, and stay in the node's file.
 var objectSections = []string{"acme", "include", "listeners", "routes", "pools", "services", protectSection}
 
-// protectSection is the only object section that a node takes from its own file when the shared configuration lacks it.
-// That way, no node loses its blocks through an adoption or an upgrade.
+// protectSection is the only object section that a node takes from its own file when the shared configuration lacks the
+// section. That way, no node loses its blocked networks through an adoption or an upgrade.
 const protectSection = "protect"
 
 // settingsBeside returns a function that reports whether a section of the node's file applies alongside the given
@@ -114,7 +114,7 @@ type parse struct {
 	config  *Config
 	shape   *shape
 	places  map[any]Node
-	failed  map[ast.Node]bool // values that already have an error, so that they get no second one
+	failed  map[ast.Node]bool // values that already have an error, so that they get no second error
 	partial bool              // a document was not read to its end
 	errs    Errors
 
@@ -138,7 +138,7 @@ func newParse(o Options) *parse {
 	return p
 }
 
-// read decodes the sections of a document that choose selects. It returns the routes, which it leaves as unparsed text.
+// read decodes the sections of a document that choose selects. The routes are returned as unparsed text.
 func (p *parse) read(into *Config, from part, choose func(key string) section) (routes *routeList) {
 	doc, err := p.open(from.file, from.text)
 	if err != nil {
@@ -231,7 +231,8 @@ func (b Backend) ID(pool string) lb.BackendID { return lb.BackendID{Pool: pool, 
 
 // Files returns the names of the files whose contents the workers need, sorted and without duplicates: certificates,
 // keys, CAs, and the files of filters that Options.Filters checked. The names are as written in the document, so
-// relative ones refer to its directory. The cluster key is not among them, because only the supervisor reads it.
+// relative names refer to the document's directory. The cluster key is not listed, because only the supervisor reads
+// that key.
 func (c *Config) Files() []string {
 	names := map[string]bool{}
 	for _, l := range c.Listeners {

@@ -8,8 +8,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// checkedPiece is the decoded and validated form of a piece: the text of one pool or certificate entry. Later
-// configurations share it, so it never changes.
+// checkedPiece is the decoded and validated form of a piece, which is the text of one pool or certificate entry. A
+// checkedPiece never changes, because later configurations share it.
 type checkedPiece struct {
 	pool        *Pool // nil if the piece is a certificate
 	certificate CertificateFiles
@@ -30,7 +30,8 @@ type placedPiece struct {
 // isKnown is the omitter for a parse: it reports whether Options.Previous has a piece with this text.
 func (p *parse) isKnown(text string) bool { return p.known[digestOf(text)] != nil }
 
-// addPieces inserts the pools and certificates that the parser has skipped, and records the text of the others.
+// addPieces inserts the pools and certificates that the parser has skipped, and records the text of those that were
+// parsed.
 func (p *parse) addPieces(into *Config, doc *document) {
 	tokens := len(doc.tokenLines)
 	for _, list := range doc.pieces {
@@ -54,8 +55,8 @@ func (p *parse) addPieces(into *Config, doc *document) {
 	}
 }
 
-// place returns the pieces of a list, or nil. The last piece gets no digest, because no following piece marks where it
-// ends.
+// place returns the pieces of a list, or nil. The last piece gets no digest, because there is no following piece to
+// mark its end.
 func (p *parse) place(doc *document, n ast.Node) (all []placedPiece) {
 	list := doc.pieces[n]
 	all = slices.Grow(all, len(list))
@@ -109,8 +110,8 @@ func (p *parse) addCertificates(into *ServerTLS, list []placedPiece) {
 // isShared reports whether a pool or certificate was checked for an earlier configuration.
 func (p *parse) isShared(object any) bool { return p.pieces[object] != nil && p.pieces[object].shared }
 
-// pieceFiles appends the files that a checked *Pool or *CertificateFiles names. It calls list to get them, unless the
-// object is reused from an earlier configuration. It also saves the object for the next parse.
+// pieceFiles appends the files that a checked *Pool or *CertificateFiles names. The function list supplies those files,
+// unless the object is reused from an earlier configuration. pieceFiles also saves the object for the next parse.
 func (v *validator) pieceFiles(all []fileGroup, object any, list func() []fileGroup) []fileGroup {
 	p := v.pieces[object]
 	if p == nil {

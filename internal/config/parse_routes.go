@@ -15,7 +15,7 @@ const maxRoutes = 100_000
 type routeFile struct {
 	name    string // for Route.File
 	decoded []*Route
-	nodes   []Node // the YAML nodes of decoded, for notes
+	nodes   []Node // the YAML nodes of the routes in decoded, for notes
 	list    *routeList
 }
 
@@ -41,12 +41,12 @@ func (v *validator) routes() {
 	v.config.Routes = all
 }
 
-// tooManyRoutes reports whether a file has more than room routes. If so, it records an error at the first route over
-// the limit.
+// tooManyRoutes reports whether the number of routes in a file exceeds room. If so, it records an error at the first
+// route over the limit.
 func (v *validator) tooManyRoutes(f routeFile, room int) bool {
 	const message = "all files together have more than %d routes"
 	switch {
-	case len(f.decoded) > maxRoutes: // the decoder has reported it
+	case len(f.decoded) > maxRoutes: // the decoder has reported the error
 	case len(f.decoded) > room:
 		v.errorf(f.decoded[room], CodeRange, "", message, maxRoutes)
 	case f.list != nil && len(f.list.entries) > room:
@@ -102,7 +102,7 @@ func (v *validator) readBatch(f routeFile, from int, routes []*Route) {
 			r.text = digestOf(f.list.textOf(from+i, from+i+1))
 		}
 	}
-	// Only the canary check needs these positions later. Notes look theirs up with placeIn.
+	// Only the canary check needs these positions later. Notes look up their positions with placeIn.
 	if !slices.ContainsFunc(routes, func(r *Route) bool { return r.Promote != nil }) {
 		for at := range d.places {
 			delete(v.places, at)
@@ -173,7 +173,7 @@ func (v *validator) isStillValid(r *Route) bool {
 // isFurtherListener reports whether splitListeners generated this name for an additional bind address, as in web:8080.
 func isFurtherListener(name string) bool { return strings.Contains(name, ":") }
 
-// movedTo returns the route with its position set to file and line. If nothing changes, it returns the same pointer,
+// movedTo returns the route with its position set to file and line. If nothing changes, the result is the same pointer,
 // which is how workers recognise an unchanged route.
 func (r *Route) movedTo(file string, line int) *Route {
 	split := slices.ContainsFunc(r.Match.Listener, isFurtherListener)

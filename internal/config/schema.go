@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// Schema returns the JSON Schema (2020-12) of a document. It is built from the structs and tags that Parse uses, and
-// from the comments on their fields. Each key's title describes the type of its value. If filters is given (as in
-// Options), the schema includes their settings; otherwise it accepts any filter. Parse checks more than a schema can
-// express.
+// Schema returns the JSON Schema (2020-12) of a document. The schema is built from the structs and tags that Parse
+// uses, and from the comments on the structs' fields. Each key's title describes the type of the key's value. If
+// filters is given (as in Options), the schema includes the settings of those filters; otherwise it accepts any filter.
+// Parse checks more than a schema can express.
 func Schema(filters map[string]func(Node) error) []byte {
 	b := schemaBuilder{defs: map[string]object{}, filters: filters}
 	root := b.structure(reflect.TypeFor[Config]())
@@ -91,8 +91,8 @@ func (b *schemaBuilder) value(t reflect.Type, f field) object {
 	panic("config: no schema for " + t.String())
 }
 
-// filter returns the schema of a filter: either its name, or a mapping from the name to its settings, plus its
-// conditions.
+// filter returns the schema of a filter. A filter is written either as its name alone, or as a mapping that holds the
+// name with the settings, plus any conditions.
 func (b *schemaBuilder) filter() object {
 	name, settings := object{"type": "string"}, object{"type": "object", "minProperties": 1, "maxProperties": 3}
 	if b.filters == nil {
@@ -114,7 +114,7 @@ func (b *schemaBuilder) filter() object {
 	return object{"anyOf": []object{name, settings}}
 }
 
-// reference adds a struct to $defs if it is not there yet, and returns a reference to it.
+// reference adds a struct to $defs unless the struct is already there, and returns a reference to that definition.
 func (b *schemaBuilder) reference(t reflect.Type) object {
 	if _, ok := b.defs[t.Name()]; !ok {
 		b.defs[t.Name()] = object{} // stops the recursion for a type that contains itself

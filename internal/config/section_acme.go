@@ -96,7 +96,8 @@ func (a *ACMESettings) URL() string {
 	return a.Directory
 }
 
-// Pseudo file names under which a configuration's files hold what lbd obtains by ACME. No real file can have them.
+// Pseudo file names under which a configuration's files hold what lbd obtains by ACME. No real file can have these
+// names.
 const (
 	acmePrefix   = "\x00acme "
 	formerPrefix = "\x00acme-former "
@@ -107,8 +108,8 @@ const (
 // NotIssued is the subject of the self-signed certificate that is served until the CA has issued the first real one.
 const NotIssued = "lbd: not issued yet"
 
-// FormerFile returns the pseudo file name of an ACME certificate that no listener lists any more. Until its replacement
-// is issued, the old certificate is still served for the domains that the two have in common.
+// FormerFile returns the pseudo file name of an ACME certificate that no listener lists any more. Until a replacement
+// is issued, the old certificate is still served for the domains that both certificates cover.
 func FormerFile(domains []string) string { return formerPrefix + strings.Join(domains, " ") }
 
 // ACMEAnswers is what a worker needs to answer the challenges of the CA.
@@ -226,7 +227,8 @@ func (v *validator) acmeRecords(r *ACMERecords) {
 	if r.Exec == "" && r.RFC2136 == nil {
 		v.errorf(&v.config.ACME.DNS, CodeACME, "add rfc2136 or exec", "acme.dns has no way to create records")
 	}
-	if strings.Contains(r.Exec, "/") || r.Exec == "." || r.Exec == ".." { // restricted, because other nodes of the cluster can set it
+	// The name is restricted because other nodes of the cluster can set it.
+	if strings.Contains(r.Exec, "/") || r.Exec == "." || r.Exec == ".." {
 		v.errorf(&r.Exec, CodeACME, "write only the file name",
 			"exec: %q is not a program in the directory of the configuration file", r.Exec)
 	}

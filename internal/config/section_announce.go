@@ -17,8 +17,8 @@ type L2Settings struct {
 	Interfaces []string `yaml:"interfaces" need:"true" range:"1..64"`
 }
 
-// fill sets the default of fastpath.interfaces. Packets to VIPs arrive at the interfaces that answer ARP for them, and
-// at the interfaces that lead to unnumbered routers.
+// fill sets the default of fastpath.interfaces. Packets to VIPs arrive at the interfaces that answer ARP for the VIPs,
+// and at the interfaces that lead to unnumbered routers.
 func (a AnnounceSettings) fill(f *FastpathSettings) {
 	if len(f.Interfaces) > 0 {
 		return

@@ -88,7 +88,7 @@ func (v *validator) bgp(b *BGPSettings) {
 		case !v.has(&p.Address):
 			v.errorf(p, CodeMissing, "add address, or interface for unnumbered BGP", "address is missing")
 			continue
-		case !p.Address.IsValid(): // the decoder has reported it
+		case !p.Address.IsValid(): // the decoder has reported the error
 			continue
 		case p.Address.IsUnspecified() || p.Address.IsMulticast():
 			v.errorf(&p.Address, CodeAddress, "", "%s is not the address of a router", p.Address)

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// Discovery finds backends for a pool, in addition to those that the pool lists. It has exactly one source.
+// Discovery finds backends for a pool, in addition to the backends that the pool lists. A Discovery has exactly one
+// source.
 type Discovery struct {
 	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again at least every 10 s.
 	// Without `servers`, lbd uses the host's resolver configuration.
@@ -152,8 +153,8 @@ const FoundFile = "\x00found"
 // MaxBackends is the maximum number of backends in a pool, and in a discovery source.
 const MaxBackends = 10_000
 
-// ParseBackends reads a discovery source's list of backends, which has the same form as a pool's backends. It skips
-// unusable entries, and returns an error for each in skipped. If no entry is usable, for example because the text is an
+// ParseBackends reads a discovery source's list of backends, which has the same form as a pool's backends. Unusable
+// entries are left out, and skipped holds an error for each. If no entry is usable, for example because the text is an
 // error page, the whole text is rejected and err is an Errors.
 func ParseBackends(file string, text []byte) (found []Backend, skipped Errors, err error) {
 	p := newParse(Options{File: file})

@@ -77,7 +77,7 @@ func (v *validator) folder(f *Folder) {
 	}
 }
 
-// noteOpenFolders reports a route that serves a folder to everybody although another route guards it.
+// noteOpenFolders reports a route that serves a folder to everybody although another route guards the same folder.
 func (v *validator) noteOpenFolders() {
 	open := map[string][]int{} // route indices, by root folder
 	for i, r := range v.config.Routes {
@@ -118,7 +118,7 @@ func (r *Route) wholeFolderAt() []string {
 }
 
 // SecretFiles returns the files and directories that hold keys, passwords or private data, as the document names them.
-// No served folder may contain one.
+// No served folder may contain any of them.
 func (c *Config) SecretFiles() []string {
 	all := []string{c.Node.DataDir, c.Node.RunDir}
 	for _, settings := range []any{c.Cluster, c.ACME, c.Announce} {

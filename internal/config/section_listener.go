@@ -257,7 +257,7 @@ type Service struct {
 }
 
 // splitListeners turns each bind address into its own listener, so that other code sees one address per listener.
-// Routes that name the original listener match all of them.
+// Routes that name the original listener match all the resulting listeners.
 func (c *Config) splitListeners() {
 	var all []*Listener
 	more := map[string][]string{} // names of the added listeners, by original name
@@ -282,7 +282,7 @@ func (c *Config) splitListeners() {
 			names = append(names, more[name]...)
 		}
 		if len(names) > len(r.Match.Listener) {
-			wider := *r // copy it, because Options.Previous may share r
+			wider := *r // copy the route, because Options.Previous may share r
 			wider.Match.Listener, c.Routes[i] = names, &wider
 		}
 	}

@@ -80,7 +80,8 @@ func (v *validator) canaries() {
 	}
 }
 
-// canaryPools decides which pool of a split is the canary and which is stable. It returns false if it cannot.
+// canaryPools decides which pool of a split is the canary and which is stable. It returns false if that cannot be
+// decided.
 func (v *validator) canaryPools(r *Route) bool {
 	if len(r.Split) != 2 {
 		v.errorf(&r.Promote, CodePromote, "such as split: { stable: 95, canary: 5 }", "promote needs a split of two pools")
@@ -105,7 +106,7 @@ func (v *validator) canaryPools(r *Route) bool {
 	return false
 }
 
-// digest identifies a release. Nodes save it, so later versions must compute the same value.
+// digest identifies a release. Nodes save the digest, so later versions of lbd must compute the same value.
 func (p *Promote) digest(canary *Pool) string {
 	release := []string{p.Release}
 	if p.Release == "" {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Blocks returns the networks that Block lists directly, and the names of the files that it lists.
+// Blocks returns the networks that Block lists directly, and the names of the files that Block lists.
 func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
 	for _, n := range p.Block {
 		if n.File == "" {
@@ -19,7 +19,7 @@ func (p ProtectSettings) Blocks() (networks []netip.Prefix, files []string) {
 }
 
 // ClientNetwork returns the network that counts as one client for address a: the address itself for IPv4, or its
-// IPv6Prefix network for IPv6. The result is invalid if a is.
+// IPv6Prefix network for IPv6. An invalid address gives an invalid result.
 func (p *ProtectSettings) ClientNetwork(a netip.Addr) netip.Prefix {
 	a = a.Unmap()
 	if !a.Is6() {

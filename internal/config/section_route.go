@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config/placeholder"
 )
 
-// Route selects requests and the response to them. It has exactly one of Pool, Split,
-// Redirect, Respond and Files, unless a filter picks its backends.
+// Route selects requests and determines the response to them. A route has exactly one of Pool, Split, Redirect, Respond
+// and Files, unless a filter picks the route's backends.
 type Route struct {
 	// Name of the route in logs, metrics and problems. Several routes may share one. Default: the route's line number
 	// in logs, and its conditions elsewhere.
@@ -44,8 +44,8 @@ type Route struct {
 	text textDigest // digest of the route's text; zero if later configurations cannot reuse the route
 }
 
-// OnlyPicks reports whether the route has no pool, and leaves the choice of backend to a filter. That is either one of
-// the route's filters, or the filter that serves Files. Such a route uses DefaultPool.
+// OnlyPicks reports whether the route has no pool, and leaves the choice of backend to a filter. That filter is either
+// one of the route's filters, or the filter that serves Files. Such a route uses DefaultPool.
 func (r *Route) OnlyPicks() bool {
 	return r.Pool == "" && r.Split == nil && r.Redirect == nil && r.Respond == nil
 }
@@ -71,8 +71,8 @@ func (c *Config) PickingPools() map[string]bool {
 	return all
 }
 
-// Destinations yields, for each route, listener and service, the group of pools that it sends traffic to. That traffic
-// fails if neither those pools nor their fallbacks have a backend.
+// Destinations yields one group of pools for each route, listener and service: the pools that receive its traffic. That
+// traffic fails if neither those pools nor their fallbacks have a backend.
 func (c *Config) Destinations(yield func(pools []string) bool) {
 	single := map[string]bool{}
 	for _, r := range c.Routes {
@@ -151,8 +151,8 @@ type Conditions struct {
 	Cookie map[string]Values `yaml:"cookie"`
 }
 
-// Values lists exact values and, with a leading "~", patterns. One of them must match. If the list is empty, the name
-// must be absent.
+// Values lists exact values and, with a leading "~", patterns. One entry must match. If the list is empty, the header,
+// parameter or cookie must be absent.
 type Values []string
 
 // Network is one network, or a file that lists networks.

@@ -58,7 +58,7 @@ func (v *validator) trace(t *TraceSettings) {
 	}
 }
 
-// traceFiles returns the file with the CAs of the collector, if it needs one.
+// traceFiles returns the file with the collector's CAs, if such a file is needed.
 func (v *validator) traceFiles() []fileGroup {
 	t := v.config.Trace
 	if t == nil || t.CAFile() == "" {

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// This file analyses the host conditions of routes. It guesses what an invalid one was meant to be, and finds the
-// conditions that cover a given one.
+// This file analyses the host conditions of routes. It guesses what an invalid condition was meant to be, and finds the
+// conditions that cover a given condition.
 
 // isHostPattern reports whether s can appear in a Host header. It does not handle IPv6 addresses.
 func isHostPattern(s string) bool {

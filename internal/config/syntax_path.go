@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// This file analyses the path conditions of routes: whether one can match any request, and which other conditions cover
-// it.
+// This file analyses the path conditions of routes: whether a condition can match any request, and which other
+// conditions cover it.
 
 // percentEscape finds a percent-encoded byte.
 var percentEscape = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
@@ -97,8 +97,8 @@ func widerPaths(path string) []string {
 // everything lists the regular expressions that match every path.
 var everything = []string{"", "/", "^/", ".*", "^.*", "^.*$", ".*$", "/.*", "^/.*", "^/.*$", "/.*$"}
 
-// prefixOf returns the prefix with which all matches of an expression begin. all is true if every path with that prefix
-// matches.
+// prefixOf returns the prefix with which all matches of an expression begin. The second result is true if every path
+// with that prefix matches.
 func prefixOf(pattern string) (prefix string, all bool) {
 	if slices.Contains(everything, pattern) {
 		return "/", true

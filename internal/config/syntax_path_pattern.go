@@ -43,7 +43,8 @@ func unescaped(pattern string, parsed *syntax.Regexp) string {
 	return ""
 }
 
-// LookaroundHint returns the advice for an expression that does not compile because it has lookaround, and "" for others.
+// LookaroundHint returns the advice for an expression that fails to compile because of lookaround. For other
+// expressions it returns "".
 func LookaroundHint(pattern string) string {
 	if slices.ContainsFunc([]string{"(?!", "(?=", "(?<!", "(?<="}, func(s string) bool { return strings.Contains(pattern, s) }) {
 		return "lookaround is not supported: write a route for the exception before this one"
@@ -67,8 +68,8 @@ func regexpProblem(err error) string {
 	return strings.TrimPrefix(err.Error(), "error parsing regexp: ")
 }
 
-// impossible says why an expression matches no canonical path, or returns "" if it may match one. It looks only at the
-// literals that every match must contain.
+// impossible says why an expression matches no canonical path, or returns "" if the expression may match some path.
+// Only the literals that every match must contain are examined.
 func impossible(re *syntax.Regexp) string {
 	switch re.Op {
 	case syntax.OpLiteral:
@@ -159,7 +160,7 @@ func mayBeginWithSlash(re *syntax.Regexp) bool {
 	return true
 }
 
-// strangeToPaths says why no canonical path contains a literal, or returns "" if one can.
+// strangeToPaths says why no canonical path contains a literal, or returns "" if some path can contain the literal.
 func strangeToPaths(literal string, anyCase bool) string {
 	switch {
 	case strings.Contains(literal, "?"):

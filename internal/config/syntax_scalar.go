@@ -58,7 +58,7 @@ var withDays = regexp.MustCompile(`^(\d+(?:\.\d+)?)d(\d.*[a-z])?$`)
 func parseDuration(text string) (time.Duration, *scalarProblem) {
 	days, rest := 0.0, text
 	if m := withDays.FindStringSubmatch(text); m != nil {
-		days, _ = strconv.ParseFloat(m[1], 64) // infinite if it is too large
+		days, _ = strconv.ParseFloat(m[1], 64) // infinite if the number is too large
 		rest = cmp.Or(m[2], "0s")
 	}
 	t, err := time.ParseDuration(rest)

@@ -14,8 +14,8 @@ import (
 // anyValue is the pattern that matches every value.
 const anyValue = "~"
 
-// valueProblem says why a value does not mean what it seems to, and what to write instead. It returns "" if the value
-// is fine.
+// valueProblem says why a value does not mean what it seems to, and what to write instead. The results are "" if the
+// value is fine.
 func valueProblem(value string) (problem, hint string) {
 	pattern, isPattern := strings.CutPrefix(value, "~")
 	literal := "; the text itself is '~^" + regexp.QuoteMeta(value) + "$'"
@@ -60,7 +60,7 @@ func acceptsValue(list []string, value string) bool {
 		if !strings.HasPrefix(one, "~") || strings.HasPrefix(value, "~") {
 			return false
 		}
-		matches, _ := regexp.MatchString(one[1:], value) // valueProblem has checked that it compiles
+		matches, _ := regexp.MatchString(one[1:], value) // valueProblem has checked that the pattern compiles
 		return matches
 	})
 }

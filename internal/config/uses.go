@@ -46,7 +46,7 @@ func (f *FilterSpec) Destinations() []string {
 // uses collects what one filter's settings refer to and declare. The filter reads its settings through a copy of the
 // document whose uses field points here.
 type uses struct {
-	path     string // filters.NAME, the path under which hints for its settings are found
+	path     string // filters.NAME, the path under which hints for the filter's settings are found
 	files    []fileName
 	pools    []Node
 	fields   []fieldUse
@@ -80,22 +80,23 @@ type sharedState struct {
 
 // Shares declares that the filter shares state with all filters of its kind that declare the same name. The node is the
 // position of that name. terms holds, as YAML text, the settings on which these filters must agree. A document is
-// rejected if their terms differ.
+// rejected if the filters' terms differ.
 func (n Node) Shares(name, terms string) {
 	if n.doc != nil && n.doc.uses != nil {
 		n.doc.uses.shared = sharedState{n, name, terms}
 	}
 }
 
-// Role is a set of a filter's properties that affect other filters and routes. Each filter declares its own, so neither
-// this package nor the proxy depends on the name under which a program registers it.
+// Role is a set of a filter's properties that affect other filters and routes. Each filter declares its own roles, so
+// neither this package nor the proxy depends on the name under which a program registers the filter.
 type Role uint16
 
-// The roles. A filter that authorizes or identifies must precede one that caches.
+// The roles. In the comments below, "it" is the filter. A filter that authorizes or identifies must precede a filter
+// that caches.
 const (
 	Authorizes      Role = 1 << iota // it rejects clients
 	Identifies                       // the backend can tell its users apart
-	Caches                           // it responds instead of the filters after it
+	Caches                           // it responds in place of the later filters
 	CountsInCluster                  // it needs the other nodes
 	RewritesPath                     // the backend gets a different path from the one that selected the route
 	AddsNoRights                     // it gives a request no additional rights at the backend
@@ -117,7 +118,7 @@ func (n Node) Declare(r Role) {
 	}
 }
 
-// Role returns the roles that the filter has declared. It has none if Options.Filters was nil.
+// Role returns the roles that the filter has declared. There are none if Options.Filters was nil.
 func (f *FilterSpec) Role() Role { return f.role }
 
 // ReservedFields names the request headers that filters set, and that the proxy therefore removes before routing.
@@ -156,10 +157,10 @@ func (c *Config) Reserved() (all ReservedFields) {
 	return all
 }
 
-// Marks returns the headers in sets that tell the backend who the client is. A header does that if the filter sets it
-// only for some addresses, or only for requests with some header, cookie or parameter. For example, a filter may set
-// X-Staff only for the office network. Other clients must not be able to send such a header themselves. A header that
-// the conditions read, or that carries the client's address, is not a mark.
+// Marks returns the marks among the headers in sets. A mark is a header that tells the backend who the client is,
+// because the filter sets the header only for some addresses, or only for requests with some header, cookie or
+// parameter. For example, a filter may set X-Staff only for the office network. Other clients must not be able to send
+// such a header themselves. A header that the conditions read, or that carries the client's address, is not a mark.
 func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []string {
 	if len(sets) == 0 || !c.IsConditional() {
 		return nil
@@ -203,7 +204,7 @@ func (c *Config) allFilters(yield func(*FilterSpec) bool) {
 	}
 }
 
-// through returns a copy of the node that records references in u when it is decoded.
+// through returns a copy of the node. Decoding the copy records the references in u.
 func (n Node) through(u *uses) Node {
 	if n.doc == nil {
 		return n
@@ -213,8 +214,8 @@ func (n Node) through(u *uses) Node {
 	return Node{&doc, n.node}
 }
 
-// WithFiles returns a copy of the node that carries the contents of the files in its settings, by name. Filters are
-// built from it.
+// WithFiles returns a copy of the node that carries the contents of the files in the settings, keyed by file name.
+// Filters are built from such a copy.
 func (n Node) WithFiles(contents map[string][]byte) Node {
 	if contents == nil {
 		contents = map[string][]byte{}
@@ -276,8 +277,8 @@ func (d *decoder) poolRef(n ast.Node, p *PoolRef) {
 	}
 }
 
-// Bounds for the cost of bcrypt hashes. lbctl creates none below MinPasswordCost, which takes about 50 ms on one core.
-// basic_auth accepts none above MaxPasswordCost, which takes about a second.
+// Bounds for the cost of bcrypt hashes. lbctl creates no hash below MinPasswordCost, at which hashing takes about 50 ms
+// on one core. basic_auth accepts no hash above MaxPasswordCost, at which hashing takes about a second.
 const (
 	MinPasswordCost = 10
 	MaxPasswordCost = 14

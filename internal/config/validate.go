@@ -209,7 +209,7 @@ func (v *validator) cluster(c *ClusterSettings) {
 	}
 	bind := c.Bind.Addr()
 	switch {
-	case !bind.IsValid(): // the decoder has reported it
+	case !bind.IsValid(): // the decoder has reported the error
 	case c.KeyFile == "" && !bind.IsLoopback():
 		v.errorf(&c.Bind, CodeClusterKey, "set key_file; `lbctl cluster key new` prints a key",
 			"gossip on %s would be neither encrypted nor authenticated: key_file is missing", c.Bind)
@@ -246,7 +246,7 @@ func (v *validator) store(s *StoreSettings) {
 }
 
 // CacheBind returns the address at which a node serves its part of the shared HTTP cache and of the cluster-wide limits
-// to other nodes. It is the gossip address with the port plus one, or invalid if there is no such port.
+// to other nodes. The result is the gossip address with the port plus one, or is invalid if there is no such port.
 func (c *ClusterSettings) CacheBind() netip.AddrPort {
 	if port := c.Bind.Port(); port > 0 && port < 65535 {
 		return netip.AddrPortFrom(c.Bind.Addr(), port+1)

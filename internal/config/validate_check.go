@@ -70,10 +70,10 @@ func (v *validator) check(p *Pool) {
 	v.checkParts(c, secure, needsName)
 }
 
-// IsUDP reports whether there is a check, and it sends a datagram.
+// IsUDP reports whether there is a check and that check sends a datagram.
 func (c *Check) IsUDP() bool { return c != nil && (c.UDP || c.DNS != "") }
 
-// maxCheckDatagram limits a UDP check's datagram, in bytes, so that it fits into a tunnel on any usual link.
+// maxCheckDatagram limits a UDP check's datagram, in bytes, so that the datagram fits into a tunnel on any usual link.
 const maxCheckDatagram = 1200
 
 func (v *validator) checkDatagram(c *Check) {

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// missingBackends requires that each pool lists backends, discovers them, or leaves them to a filter.
+// missingBackends requires that each pool lists backends, discovers them, or leaves the choice of backend to a filter.
 func (v *validator) missingBackends() {
 	picking := sync.OnceValue(v.config.PickingPools)
 	for _, p := range v.config.Pools {
@@ -51,7 +51,8 @@ func (v *validator) discover(p *Pool) {
 	v.foundName(p)
 }
 
-// discoveredPorts makes a source that has no configured port select a UDP port, if only UDP services use its pool.
+// discoveredPorts makes a source without a configured port select a UDP port, if only UDP services use the source's
+// pool.
 func (v *validator) discoveredPorts() {
 	tcp, udp := v.config.ProxiedPools(), map[string]bool{}
 	for _, s := range v.config.Services {
@@ -137,7 +138,7 @@ func (v *validator) lookupAddress(at *string) {
 }
 
 // foundName sets the name against which the certificates of discovered backends are verified, if the document sets
-// none. For DNS discovery, it is the name that is looked up. Other sources need tls.server_name.
+// none. DNS discovery uses the name that is looked up. Other sources need tls.server_name.
 func (v *validator) foundName(p *Pool) {
 	if p.TLS == nil || p.TLS.ServerName != "" || p.TLS.Insecure {
 		return

@@ -11,7 +11,8 @@ func (p *Pool) Hashes() bool { return p.Balance == "maglev" || p.Balance == "rin
 // OneAtATime reports whether only one backend of the pool may have connections.
 func (p *Pool) OneAtATime() bool { return p.Balance == "first" }
 
-// AwaitsCheck reports whether a new backend gets no traffic until it has passed the check, because it may have the wrong role.
+// AwaitsCheck reports whether a new backend gets no traffic until it has passed the check, because the backend may have
+// the wrong role.
 func (p *Pool) AwaitsCheck() bool { return p.Check != nil && (p.OneAtATime() || p.Check.Role() != "") }
 
 // KeepsPrimary reports whether the current backend stays in use as long as it passes the check, regardless of its
@@ -41,8 +42,8 @@ func (c *Check) Role() (role DatabaseRole) {
 // ClosesDown reports whether a backend that is down loses its connections. c may be nil.
 func (c *Check) ClosesDown() bool { return c != nil && c.Down == "close" }
 
-// singleWriter rejects the settings that would send some requests to a second backend of a pool with balance: first,
-// or to one with the wrong role.
+// singleWriter rejects the settings that would send some requests to a second backend of a pool with balance: first, or
+// to a backend with the wrong role.
 func (v *validator) singleWriter(p *Pool) {
 	if !p.OneAtATime() {
 		if p.Panic > 0 && p.AwaitsCheck() {
@@ -108,7 +109,7 @@ func (v *validator) serviceFailover(s *Service, p *Pool) {
 	}
 }
 
-// noteFailover warns about settings under which a failover does not work as they suggest.
+// noteFailover warns about settings that suggest a kind of failover which they do not provide.
 func (v *validator) noteFailover(p *Pool) {
 	backups := 0
 	for _, b := range p.Backends {

@@ -7,19 +7,19 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// taker is a listener or service that receives packets at an address, with its fragments setting.
+// taker is a listener or service that receives packets at an address, together with the taker's fragments setting.
 type taker struct {
 	name      string
 	at        netip.AddrPort
 	protocol  lb.Protocol
-	bind      any // the field with its address, for the position of errors
+	bind      any // the field with the taker's address, for the position of errors
 	fragments *Fragments
 	service   *Service
 }
 
-// sharesFragments reports whether two takers can share an address, although only a packet's first fragment has the port
-// that tells them apart. Two listeners can share it, because they send a client to the same node. So can two UDP
-// services with the same pool and forward mode, unless the mode is NAT, which changes the port.
+// sharesFragments reports whether two takers can share an address. The difficulty is that only a packet's first
+// fragment has the port that tells the takers apart. Two listeners can share an address, because they send a client to
+// the same node. So can two UDP services with the same pool and forward mode, except with NAT, which changes the port.
 func (t taker) sharesFragments(other taker) bool {
 	a, b := t.service, other.service
 	if a == nil || b == nil {
@@ -28,8 +28,8 @@ func (t taker) sharesFragments(other taker) bool {
 	return t.protocol == lb.UDP && a.Pool == b.Pool && a.Forward == b.Forward && !a.IsNAT()
 }
 
-// fragments checks that all listeners and services at an address treat fragments alike. Only
-// the first fragment of a packet has ports, so the others are assigned by address alone.
+// fragments checks that all listeners and services at an address treat fragments alike. Only the first fragment of a
+// packet has ports, so the later fragments are assigned by address alone.
 func (v *validator) fragments() {
 	first := map[netip.Addr]taker{}
 	alone := map[netip.Addr]map[lb.Protocol]taker{}

@@ -41,8 +41,8 @@ func (v *validator) listenerFilters(l *Listener) {
 	}
 }
 
-// listenerTemplates checks the placeholders and Pick phases in each listener's filters against the caches on its
-// routes, including routes reused from Options.Previous. It reports at most one route per listener.
+// listenerTemplates checks the placeholders and Pick phases in each listener's filters against the caches on that
+// listener's routes, including routes reused from Options.Previous. It reports at most one route per listener.
 func (v *validator) listenerTemplates() {
 	for _, l := range v.config.Listeners {
 		if !slices.ContainsFunc(l.Filters, func(f FilterSpec) bool { return len(f.templates) > 0 || picks(f) }) {
@@ -99,7 +99,7 @@ func (v *validator) certificateSources(l *Listener) {
 func (v *validator) listenerTLS(l *Listener) {
 	secure := l.Protocol == ListenHTTPS || l.Protocol == ListenTLS
 	switch {
-	case l.Protocol == ListenTLS && !v.has(&l.TLS) && v.has(&l.Passthrough): // it decrypts nothing
+	case l.Protocol == ListenTLS && !v.has(&l.TLS) && v.has(&l.Passthrough): // the listener decrypts nothing
 		if v.has(&l.ServerNames) {
 			v.errorf(&l.ServerNames, CodeTLSNeeded, "add tls with certificates, or write passthrough",
 				"server_names selects pools for decrypted connections, and listener %q has no tls", l.Name)
@@ -177,7 +177,7 @@ func (v *validator) listenerPools(l *Listener) {
 	}
 }
 
-// streamPool checks a pool that receives the byte streams of a listener, and its fallbacks.
+// streamPool checks a pool that receives the byte streams of a listener, and the pool's fallbacks.
 func (v *validator) streamPool(l *Listener, name *string, passthrough bool) {
 	v.poolExists(name, *name, "listener")
 	const withoutTLS = "use a pool without tls; with check: { tls: true } its checks still use TLS"

@@ -89,7 +89,7 @@ func (c *Conditions) matchesAll() bool {
 		len(c.Cookie) == 0
 }
 
-// Paths returns Path, or "/" (which matches all paths) if that is empty.
+// Paths returns Path. If Path is empty, the result is "/", which matches all paths.
 func (c *Conditions) Paths() []string {
 	if len(c.Path) == 0 {
 		return []string{"/"}
@@ -152,7 +152,7 @@ func (v *validator) conditions(m *Conditions) {
 func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
 	for _, name := range keys(*m) {
 		at := v.keyAt(m, name)
-		if strings.Contains(name, "*") && what != "header" { // arrives checks this for headers
+		if strings.Contains(name, "*") && what != "header" { // the method arrives does this check for headers
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: * is not a wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
@@ -189,7 +189,7 @@ func (n Network) MarshalText() ([]byte, error) {
 	return n.Prefix.MarshalText()
 }
 
-// networks checks a list of networks, and records the positions of the files that it names.
+// networks checks a list of networks, and records the positions of the file names in the list.
 func (v *validator) networks(all []Network) {
 	for i := range all {
 		if n := &all[i]; v.has(&n.File) == v.has(&n.Prefix) {
@@ -209,7 +209,7 @@ func checkNetworks(contents [][]byte) (at int, code, message string) {
 	return 0, "", ""
 }
 
-// keyAt returns the position of a key in the mapping that was decoded into at.
+// keyAt returns the position of a key in the mapping that was decoded into the field to which at points.
 func (v *validator) keyAt(at any, key string) Node { return v.places[at].key(key) }
 
 func (v *validator) matchHeader(at Node, name string, exact []string) {
@@ -280,8 +280,8 @@ func (v *validator) routeListener(name *string) {
 	}
 }
 
-// host requires an exact name, *.suffix, prefix.* or a pattern. It converts the first three to the form in which hosts
-// are compared: lower case, without a trailing dot.
+// host requires an exact name, *.suffix, prefix.* or a pattern. The first three forms are converted to the form in
+// which hosts are compared: lower case, without a trailing dot.
 func (v *validator) host(host *string) {
 	if pattern, ok := strings.CutPrefix(*host, "~"); ok {
 		if problem, hint := hostPatternProblem(pattern); problem != "" {

@@ -15,7 +15,7 @@ import (
 // noteCode replaces the error code in notes.
 const noteCode = "note:"
 
-// maxNotes bounds the notes for a document, because each one requires parsing its route again.
+// maxNotes bounds the notes for a document, because each note requires parsing a route again.
 const maxNotes = 100
 
 // notes reports valid settings that are probably mistakes.
@@ -81,7 +81,7 @@ func (v *validator) noteListeners() {
 }
 
 // noteRouted warns about a node that uses BGP without XDP. The routers may move a connection to another node, and only
-// XDP can forward its packets back to the node that holds the connection.
+// XDP can forward the packets back to the node that holds the connection.
 func (v *validator) noteRouted() {
 	if c := v.config; c.Announce.BGP != nil && len(c.Fastpath.Interfaces) == 0 {
 		v.note(&c.Announce.BGP.AS, "write fastpath: { interfaces: [eth0] }, with the interface towards the routers",
@@ -119,7 +119,7 @@ func (v *validator) noteRoute(r *Route) {
 }
 
 // noteChangedHeaders warns about conditions on a header that an earlier filter sets or removes. Conditions see the
-// header as the client sent it. That surprises users of HAProxy, whose rules run in order and so would see the changed
+// header as the client sent it. That surprises users of HAProxy, where rules run in order and so would see the changed
 // header.
 func (v *validator) noteChangedHeaders() {
 	for _, l := range v.config.Listeners {
@@ -153,7 +153,7 @@ func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
 	}
 	for _, name := range m.headers() {
 		if name == "x-forwarded-for" || name == "x-forwarded-proto" || name == "x-forwarded-host" {
-			continue // only a trusted proxy can send them
+			continue // only a trusted proxy can send these headers
 		}
 		matches := func(pattern string) bool { ok, _ := path.Match(strings.ToLower(pattern), name); return ok }
 		if i := slices.IndexFunc(before, func(f FilterSpec) bool { return slices.ContainsFunc(f.reserved.Discards, matches) }); i >= 0 {
@@ -163,9 +163,9 @@ func (v *validator) noteChanged(at func() Node, m *Match, before []FilterSpec) {
 	}
 }
 
-// noteNot warns about a `not` condition with several keys. It reads like "neither a nor b" but means "not both". On a
-// route with a pool, that mistake forwards more requests than intended. An operator who does mean "not both" can show
-// this by writing the condition as a list entry.
+// noteNot warns about a `not` condition with several keys. Such a condition reads like "neither a nor b" but means "not
+// both". On a route with a pool, that mistake forwards more requests than intended. An operator who does mean "not
+// both" can say so by writing the condition as a list entry.
 func (v *validator) noteNot(r *Route) {
 	not := &r.Match.Not
 	if len(*not) != 1 || r.Pool == "" && len(r.Split) == 0 {
@@ -182,8 +182,8 @@ func (v *validator) noteNot(r *Route) {
 	}
 }
 
-// notePools adds the notes about pools. A pool with a note is never reused: the next parse reads it again, and so knows
-// the positions for the note. Conversely, a reused pool had no notes, so its own settings need no second check.
+// notePools adds the notes about pools. A pool with a note is never reused: the next parse reads the pool again, and so
+// knows the positions for the note. Conversely, a reused pool had no notes, so its own settings need no second check.
 func (v *validator) notePools() {
 	used, picking := v.usedPools(), v.config.PickingPools()
 	for _, p := range v.config.Pools {

@@ -7,9 +7,8 @@ import (
 )
 
 // Keeping the positions of all values in 100 000 routes would take a gigabyte. So the parser discards the positions
-// within a route once it has checked the route, and skips a route whose text it already knows. A note finds its
-// position by decoding that one route again. The result is the same for every YAML style, and with or without
-// Options.Previous.
+// within a route after checking the route, and skips a route whose text is already known. To find a note's position,
+// that one route is decoded again. The result is the same for every YAML style, and with or without Options.Previous.
 
 // noted is what a Config keeps if it was parsed with Options.Notes.
 type noted struct {
@@ -27,7 +26,7 @@ func (v *validator) newNoted() *noted {
 	return &noted{routeFiles: v.routeFiles}
 }
 
-// Notes returns what Options.Notes has received. Do not modify it.
+// Notes returns the notes that Options.Notes has received. Do not modify the result.
 func (c *Config) Notes() Errors {
 	if c.noted == nil {
 		return nil
@@ -35,8 +34,8 @@ func (c *Config) Notes() Errors {
 	return c.noted.notes
 }
 
-// NoteAt returns a note about a route, for checks outside this package. It quotes the line only if the configuration
-// was parsed with Options.Notes.
+// NoteAt returns a note about a route, for checks outside this package. The note quotes the line only if the
+// configuration was parsed with Options.Notes.
 func (c *Config) NoteAt(r *Route, message, hint string) *Error {
 	if place := c.placeIn(r, wholeRoute); place.doc != nil {
 		return place.note(message, hint)
@@ -49,13 +48,13 @@ func (c *Config) NoteAtFilter(f *FilterSpec, message, hint string) *Error {
 	return c.placeOf(f).note(message, hint)
 }
 
-// FatalNote returns a note, with Error.Fatal set, about a whole file. If file is "", it is about the whole
+// FatalNote returns a note, with Error.Fatal set, about a whole file. If file is "", the note is about the whole
 // configuration.
 func FatalNote(file, hint, format string, args ...any) *Error {
 	return &Error{Code: noteCode, File: file, Message: fmt.Sprintf(format, args...), Hint: hint, Fatal: true}
 }
 
-// note returns a note at the node's position, or without a position if that is unknown.
+// note returns a note at the node's position, or without a position if the position is unknown.
 func (n Node) note(message, hint string) *Error {
 	if n.doc == nil {
 		return &Error{Code: noteCode, Message: message, Hint: hint}

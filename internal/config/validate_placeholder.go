@@ -22,8 +22,8 @@ type templateUse struct {
 }
 
 // Template compiles a filter setting that is at this node. The document is rejected if a name in the text is neither a
-// placeholder nor a group in the route's pattern. It is also rejected if a value that is not in the cache key could
-// affect a stored response.
+// placeholder nor a group in the route's pattern. The document is also rejected if a value that is not in the cache key
+// could affect a stored response.
 func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template, error) {
 	t, err := placeholder.Parse(text, use)
 	if err != nil {
@@ -111,7 +111,7 @@ func (v *validator) hashKey(p *Pool) {
 	if h.Template != nil && !h.Template.Varies() {
 		v.errorf(&h.Key, CodeHash, `write a placeholder, such as "{path}"`, "this key is the same for all requests")
 	}
-	h.Client = h.Client || h.Key == "{client}" // so that it also works for TCP connections
+	h.Client = h.Client || h.Key == "{client}" // so that the key also works for TCP connections
 }
 
 // serverName checks the placeholder in the server name of a pool.
@@ -151,7 +151,8 @@ func (v *validator) routesNamedByHost() {
 	}
 }
 
-// poolNamedByHost returns a pool of a route, or a fallback, whose server name is the host of the request, or nil.
+// poolNamedByHost returns a pool that uses the request's host as its server name, or nil. It searches the route's pools
+// and their fallbacks.
 func (v *validator) poolNamedByHost(r *Route) *Pool {
 	names := []string{r.Pool}
 	for _, s := range r.Split {

@@ -153,7 +153,7 @@ func (v *validator) filterOrder(filters []FilterSpec) {
 
 func (v *validator) filter(f *FilterSpec) {
 	if f.Name == "" {
-		return // the decoder has reported it
+		return // the decoder has reported the error
 	}
 	check, known := v.options.Filters[f.Name]
 	if !known {
@@ -180,8 +180,8 @@ func (v *validator) filter(f *FilterSpec) {
 	}
 }
 
-// sharedStates checks that filters which share state agree on its settings, including filters reused from
-// Options.Previous.
+// sharedStates checks that filters which share state agree on the settings for that state. The check includes filters
+// reused from Options.Previous.
 func (v *validator) sharedStates() {
 	first := map[[2]string]string{}
 	for f := range v.config.allFilters {
@@ -261,7 +261,7 @@ func (v *validator) redirect(r *Redirect, paths []string) {
 	}
 }
 
-// LocationHint returns the fix for the part of a Location after its host, or "" if that is valid.
+// LocationHint returns the fix for the part of a Location after the host, or "" if that part is valid.
 func LocationHint(target string) string {
 	switch {
 	case !strings.HasPrefix(target, "/"):

@@ -50,7 +50,7 @@ func (v *validator) service(s *Service) {
 	v.poolExists(&s.Pool, s.Pool, "service")
 	a := s.Bind.Addr()
 	switch {
-	case !a.IsValid(): // the decoder has reported it
+	case !a.IsValid(): // the decoder has reported the error
 	case a.IsUnspecified() || a.IsLoopback() || a.IsMulticast() || a.IsLinkLocalUnicast():
 		v.errorf(&s.Bind, CodeServiceBind, "give it an address of its own, which the network routes to this node",
 			"service %q cannot be at %s: its packets are forwarded to backends, which must have the same address", s.Name, a)
@@ -67,8 +67,8 @@ func (v *validator) service(s *Service) {
 	}
 }
 
-// distinctRange reports a port range that overlaps an earlier range, or a single port that something else binds. Port 0
-// gives way to both, so it conflicts only with another port 0.
+// distinctRange reports a port range that overlaps an earlier range or a single port that something else binds. Port 0
+// gives way to both ranges and single ports, and so conflicts only with another port 0.
 func (v *validator) distinctRange(s *Service, earlier []*Service, ownerOf func(port uint16) string) {
 	const hint = "split the range, or write port 0 for all ports that nothing else binds"
 	b := s.Bind
@@ -99,7 +99,7 @@ type proxyKey struct {
 }
 
 // proxyKeys returns the proxy-only keys that p sets. `balance: maglev` does not count, because a service hashes in the
-// same way. Nor do protocol, tls and bind if the pool's check uses them.
+// same way. The keys protocol, tls and bind do not count either if the pool's check uses them.
 func (v *validator) proxyKeys(p *Pool) []proxyKey {
 	const listener, affinity = "remove it, or use a listener with protocol: tcp", "remove it, and write affinity: client in the service"
 	keys := []proxyKey{
@@ -134,7 +134,7 @@ func (v *validator) servicePools() {
 			continue
 		}
 		handled[p.Name] = true
-		v.needsAll = v.needsAll || v.isShared(p) // the errors need the positions of its keys
+		v.needsAll = v.needsAll || v.isShared(p) // the errors need the positions of the pool's keys
 		for _, k := range v.proxyKeys(p) {
 			v.errorf(k.at, CodeServicePool, k.hint, "%s has no effect in pool %q: service %q forwards packets by a hash",
 				k.name, p.Name, s.Name)

@@ -11,9 +11,9 @@ type routeKey struct{ host, path string }
 // maxSameKey bounds how many earlier routes with the same host and path a route is compared with.
 const maxSameKey = 100
 
-// noteShadowed warns about routes that get no requests, because earlier routes match everything that they match. It
-// reports a route only if each combination of its listeners, paths and hosts is hidden by a single earlier route. It
-// misses a combination that several routes hide together.
+// noteShadowed warns about a route that gets no requests, because earlier routes take all the requests that it matches.
+// A route is reported only if each combination of its listeners, paths and hosts is hidden by a single earlier route. A
+// combination that several routes hide together is missed.
 func (v *validator) noteShadowed() {
 	earlier := map[routeKey][]*Route{}
 	for _, r := range v.config.Routes {
@@ -44,7 +44,7 @@ func hostsOf(r *Route) []string {
 	return r.Match.Host
 }
 
-// shadow returns an earlier route that hides a path of r, or nil when r may get requests for it.
+// shadow returns an earlier route that hides a path of r, or nil if r may get requests for that path.
 func (v *validator) shadow(earlier map[routeKey][]*Route, r *Route, path string) (by *Route) {
 	wider := widerPaths(path)
 	for _, l := range v.config.Listeners {
@@ -106,7 +106,7 @@ func (n Network) isWithin(networks []Network) bool {
 }
 
 // mayLeadBack reports whether a redirect could lead to the URL that was requested. A redirect route skips such
-// requests, which then reach the later routes, so it hides none of them.
+// requests, and they reach the later routes. So such a redirect route hides no later route.
 func (v *validator) mayLeadBack(r *Redirect, l *Listener) bool {
 	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted.From) > 0)
 }

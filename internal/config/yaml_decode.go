@@ -187,7 +187,7 @@ func (d *decoder) structure(n ast.Node, v reflect.Value, f field) {
 	for _, e := range entries {
 		sub, known := shape.fields[e.key]
 		if !known {
-			d.failed[n] = true // a required key may just be misspelt, so do not report it as missing
+			d.failed[n] = true // a required key may just be misspelt, so do not report that key as missing
 			d.errorf(e.node.Key, CodeUnknownKey, shape.keyHint(d.path, e.key), "unknown key %q", e.key)
 			continue
 		}
@@ -240,7 +240,7 @@ func (d *decoder) items(n ast.Node, t reflect.Type, f field) []ast.Node {
 }
 
 // isElement reports whether n, which is not a sequence, can be the only element of a list of t. A mapping with none of
-// t's keys cannot: it is probably a list whose elements were given names by mistake.
+// t's keys cannot be, because such a mapping is probably a list whose elements were given names by mistake.
 func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	m, ok := n.(ast.MapNode)
 	if !ok || isCondition(t) || reflect.PointerTo(t).Implements(reflect.TypeFor[nodeDecoder]()) {
@@ -261,8 +261,8 @@ func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	return false
 }
 
-// element returns the i-th element of a slice as a target for decoding. If the element is a pointer, it is allocated
-// first, so that it is not nil even if decoding fails.
+// element returns the i-th element of a slice as a target for decoding. A pointer element is allocated first, so that
+// the pointer is not nil even if decoding fails.
 func element(v reflect.Value, i int) reflect.Value {
 	item := v.Index(i)
 	if item.Kind() == reflect.Pointer {

@@ -16,15 +16,15 @@ import (
 const (
 	maxDocument = 16 << 20
 	maxTokens   = 1_400_000 // per call of the parser, which needs half a kilobyte per token and stack space per key
-	maxKeys     = 10_000    // per mapping, not counting lines that liftPairs removes; parsing time is quadratic in it
+	maxKeys     = 10_000    // per mapping, not counting lines that liftPairs removes; parsing time is quadratic in the keys
 	maxDepth    = 64
 	maxExpanded = 100_000 // values read through aliases
 )
 
-// document is a parsed YAML text, with what errors need to point at a position in it.
+// document is a parsed YAML text, together with the data that errors need to point at a position in the text.
 type document struct {
 	file    string
-	flat    bool // it is a list of backends, see checkFlat
+	flat    bool // the document is a list of backends, see checkFlat
 	lines   []string
 	skipped int        // number of lines in the file that precede lines[0]
 	routes  *routeList // the routes, if they were left out of root; see outline
@@ -141,7 +141,8 @@ func invalidText(lines []string) (line, column int) {
 	return 0, 0
 }
 
-// scan splits the text into tokens. It bounds their number and nesting depth before the parser recurses into them.
+// scan splits the text into tokens. It bounds their number and nesting depth before the recursive parser gets the
+// tokens.
 func (d *document) scan(source string, gaps []gap) (token.Tokens, *Error) {
 	var tokens token.Tokens
 	var nested nesting
@@ -248,8 +249,8 @@ func syntaxHint(message string) string {
 	return ""
 }
 
-// resolve finds the value of every alias: the nearest anchor of its name
-// before it, as YAML says.
+// resolve finds the value of every alias. As YAML specifies, that is the value of the nearest earlier anchor with the
+// same name.
 func (d *document) resolve() *Error {
 	r := resolver{doc: d, named: map[string]ast.Node{}}
 	d.anchors = map[*ast.AliasNode]ast.Node{}
@@ -270,7 +271,8 @@ func (r *resolver) Visit(n ast.Node) ast.Visitor {
 	switch n := n.(type) {
 	case *ast.AnchorNode:
 		ast.Walk(r, n.Value)
-		r.named[n.Name.GetToken().Value] = n.Value // only after its value, so that an anchor cannot contain an alias to itself
+		// Registered only after the value was visited, so that an anchor cannot contain an alias to itself.
+		r.named[n.Name.GetToken().Value] = n.Value
 		return nil
 	case *ast.AliasNode:
 		name := n.Value.GetToken().Value
@@ -288,8 +290,8 @@ func (r *resolver) Visit(n ast.Node) ast.Visitor {
 	return r
 }
 
-// checkExpansion bounds the number of values that aliases repeat. It runs before any other
-// code follows an alias.
+// checkExpansion bounds the number of values that aliases repeat. This check runs before any other code follows an
+// alias.
 func (d *document) checkExpansion() *Error {
 	e := expansion{doc: d, known: map[ast.Node]int{}}
 	if _, expanded := e.count(d.root); expanded <= maxExpanded {
@@ -366,7 +368,7 @@ func (d *document) errorAt(line, column, width int, code, message, hint string) 
 	return e
 }
 
-// firstToken returns the token with which a node begins. For a mapping, the node's own token is its first colon, which
+// firstToken returns the token with which a node begins. For a mapping, the node's own token is the first colon, which
 // is not where the mapping begins.
 func firstToken(n ast.Node) *token.Token {
 	switch n := n.(type) {

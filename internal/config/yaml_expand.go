@@ -41,8 +41,8 @@ func Expand(file string, text []byte, lookup func(name string) (string, bool)) (
 
 // newExpander parses a text with variables. It returns nil if the text is empty or not YAML.
 func newExpander(file string, text []byte, lookup func(string) (string, bool), open func(string, []byte) (*document, *Error)) *expander {
-	// Inside [] and {}, the parser would read a variable's braces and the punctuation in its default as YAML syntax. So
-	// each of these characters is replaced with a one-character mark, which keeps the columns intact.
+	// Inside [] and {}, the parser would read a variable's braces, and any punctuation in the variable's default, as
+	// YAML syntax. So each of these characters is replaced with a one-character mark, which keeps the columns intact.
 	marked := bracedName.ReplaceAllStringFunc(string(text), mark.Replace)
 	doc, problem := open(file, []byte(marked))
 	if problem != nil || doc.root == nil {

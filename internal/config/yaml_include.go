@@ -13,9 +13,10 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// Include returns text followed by the files that its include key names; see parts. The key itself becomes a comment,
-// so that the result depends on no other file. Relative patterns are resolved against the directory of file, and lookup
-// supplies their variables. Call Expand afterwards. On failure, it returns the text unchanged and an Errors.
+// Include returns text followed by the files that the text's include key names; see parts. The key itself becomes a
+// comment, so that the result depends on no other file. Relative patterns are resolved against the directory of file,
+// and lookup supplies the variables in patterns. Call Expand afterwards. On failure, Include returns the text unchanged
+// and an Errors.
 func Include(file string, text []byte, lookup func(name string) (string, bool)) ([]byte, error) {
 	main := parts(file, text)[0].text
 	if !bytes.Contains(main, []byte("include")) {
@@ -79,7 +80,7 @@ func (in *includer) include(place ast.Node, pattern string) {
 	}
 }
 
-// isNew reports whether a file is neither the main one nor included already, and records it.
+// isNew reports whether a file is neither the main file nor included already, and records the file as seen.
 func (in *includer) isNew(file string) bool {
 	if absolute, err := filepath.Abs(file); err == nil {
 		file = absolute
@@ -90,8 +91,8 @@ func (in *includer) isNew(file string) bool {
 }
 
 // matchingFiles returns the files that match a pattern, sorted by name. Wildcards skip hidden files, such as editors'
-// lock files. Unlike filepath.Glob, it fails if the directory is missing or unreadable. If it returned no files
-// instead, a reload would remove all sites in that directory.
+// lock files. Unlike filepath.Glob, matchingFiles fails if the directory is missing or unreadable, because an empty
+// result would make a reload remove all sites in that directory.
 func matchingFiles(pattern string) (files []string, err error) {
 	dir, name := filepath.Dir(pattern), filepath.Base(pattern)
 	if !strings.ContainsAny(name, "*?[") {
@@ -116,8 +117,8 @@ func matchingFiles(pattern string) (files []string, err error) {
 	return files, nil
 }
 
-// readIncluded reads a file of at most room bytes. It rejects an empty file, which is more likely the result of a
-// failed write than intended.
+// readIncluded reads a file whose size is at most room bytes. It rejects an empty file, which is more likely the result
+// of a failed write than intended.
 func readIncluded(file string, room int) ([]byte, error) {
 	switch info, err := os.Stat(file); {
 	case err != nil:

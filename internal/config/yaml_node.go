@@ -45,7 +45,7 @@ func (n Node) Decode(v any) error {
 // IsEmpty reports whether the node has no value.
 func (n Node) IsEmpty() bool { return n.node == nil || isNull(n.node) }
 
-// Key returns the value of a key, or the node itself if there is no such key. Use it to position an error.
+// Key returns the value of a key, or the node itself if there is no such key. Use the result to position an error.
 func (n Node) Key(key string) Node {
 	m, ok := n.node.(ast.MapNode)
 	if !ok {
@@ -117,7 +117,7 @@ func (f *FilterSpec) decodeNode(d *decoder, n ast.Node) {
 	}
 }
 
-// decodeCondition reads a key beside the name of a filter, and reports whether it is a condition.
+// decodeCondition reads a key beside the name of a filter, and reports whether that key is a condition.
 func (f *FilterSpec) decodeCondition(d *decoder, e entry) bool {
 	v := reflect.ValueOf(&f.FilterConditions).Elem()
 	key, known := shapeOf(v.Type()).fields[e.key]

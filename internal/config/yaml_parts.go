@@ -14,14 +14,14 @@ type part struct {
 	text []byte
 }
 
-// partPrefix begins the line that separates an included file from the text before it. The file's quoted name follows.
+// partPrefix begins the line that separates an included file from the preceding text. The file's quoted name follows.
 const partPrefix = "--- # included from "
 
 var partLine = regexp.MustCompile(`(?m)^` + partPrefix + `(".*")\r?\n`)
 
-// parts splits a text into its main file and the included files after it. Each is a YAML document with its own line
-// numbers and anchors. The workers, the history and the cluster get all files as one text, so they never read a file
-// that has changed on disk since.
+// parts splits a text into its main file and the included files that follow. Each part is a YAML document with its own
+// line numbers and anchors. The workers, the history and the cluster get all files as one text, so they never read a
+// file that has changed on disk in the meantime.
 func parts(file string, text []byte) (all []part) {
 	if len(text) > maxDocument || !bytes.Contains(text, []byte(partPrefix)) { // open reports the size
 		return []part{{file, text}}
@@ -55,8 +55,8 @@ func (p part) appendTo(text []byte) []byte {
 // includedSections are the sections that an included file can have.
 var includedSections = []string{"listeners", "routes", "pools", "services"}
 
-// readFiles reads the main file, and adds the objects of the included files after it. The included routes come before
-// the main file's, because the main file usually has the catch-all route.
+// readFiles reads the main file, and then adds the objects of the included files. The included routes come before the
+// main file's routes, because the main file usually has the catch-all route.
 func (p *parse) readFiles(files []part, choose func(key string) section) {
 	c := p.config
 	main := p.read(c, files[0], choose)
@@ -93,7 +93,7 @@ func uniqueNames[T any](v *validator, kind string, all []*T, nameOf func(*T) *st
 	for _, object := range all {
 		name := nameOf(object)
 		if at, twice := first[*name]; twice && at.doc == nil {
-			v.needsAll = true // the first one was reused, so its position is unknown
+			v.needsAll = true // the first object with this name was reused, so its position is unknown
 		} else if twice {
 			hint := fmt.Sprintf("first in %s:%d", at.doc.file, firstToken(at.node).Position.Line)
 			v.errorf(name, CodeDuplicate, hint, "%s %q appears in two files", kind, *name)

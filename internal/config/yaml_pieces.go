@@ -7,9 +7,9 @@ import (
 	"github.com/goccy/go-yaml/ast"
 )
 
-// piece is the text of one pool, or of one certificate entry in a listener. A document can have thousands, so the YAML
-// parser gets only those that a caller needs. It always gets the first and the last piece of a list, which confirm that
-// the list is what its indentation suggests.
+// piece is the text of one pool, or of one certificate entry in a listener. A document can have thousands of pieces, so
+// the YAML parser gets only the pieces that a caller needs. The parser always gets the first and the last piece of a
+// list, to confirm that the list is what its indentation suggests.
 type piece struct {
 	text    string
 	line    int
@@ -42,7 +42,7 @@ func findPieces(source string, omit omitter) (lists [][]piece) {
 			continue
 		}
 		if last := len(lists) - 1; last >= 0 && lists[last][len(lists[last])-1].start > at-len(line) {
-			continue // it is inside the last list
+			continue // this line is inside the last list
 		}
 		list := make([]piece, len(entries))
 		for i, e := range entries {

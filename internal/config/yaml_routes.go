@@ -17,7 +17,7 @@ import (
 // dash (YAML 1.2, section 8.2.1). If a piece of the text does not parse, callers read the whole document.
 type routeList struct {
 	file    string
-	key     *ast.MappingValueNode // the routes key in the parsed document, where it has no value
+	key     *ast.MappingValueNode // the routes key in the parsed document, where the key has no value
 	text    string
 	entries []listEntry
 	last    bool // the list is the last thing in the document
@@ -26,8 +26,8 @@ type routeList struct {
 // routeBatch is the largest number of routes that the parser gets at once.
 const routeBatch = 64
 
-// outline is like open, but gives the parser less to do. If the routes are a list with dashes, it leaves them unparsed
-// in document.routes. It also skips the pieces that omit selects.
+// outline is like open, but gives the parser less to do. If the routes are a list with dashes, they are left unparsed
+// in document.routes. outline also skips the pieces that omit selects.
 func outline(file string, text []byte, omit omitter) (*document, *Error) {
 	d := &document{file: file}
 	source, err := d.load(text)
@@ -94,7 +94,7 @@ func lineWith(gaps []gap, line int) int {
 	return line
 }
 
-// emptyKeyAt returns the top-level key in a line if it has no value, or nil.
+// emptyKeyAt returns the top-level key in a line if that key has no value, and nil otherwise.
 func (d *document) emptyKeyAt(line int) *ast.MappingValueNode {
 	if root, ok := d.root.(*ast.MappingNode); ok && !root.IsFlowStyle {
 		for _, m := range root.Values {

@@ -35,8 +35,8 @@ var (
 	readBool, readFloat = readerOf(CodeType, parseBool), readerOf(CodeType, parseFloat)
 )
 
-// readerOf turns a parse function into a reader. Its errors have the given code, or CodeRange if the value is out of
-// range.
+// readerOf turns a parse function into a reader. The reader's errors have the given code, or CodeRange if the value is
+// out of range.
 func readerOf[T any](code string, parse func(string) (T, *scalarProblem)) reader {
 	return func(text string, v reflect.Value) *valueError {
 		value, problem := parse(text)

@@ -16,9 +16,9 @@ var checkSecret = regexp.MustCompile(`^/pools/[^/]+/check/((mysql|postgres|redis
 // maskedSecret replaces each secret. It is a valid value for all of those settings.
 const maskedSecret = "00"
 
-// MaskCheckSecrets returns a valid document without the credentials of its health checks: their passwords, the values
-// of their headers, and the texts that they send. Lines keep their numbers. A value stays unmasked if an alias also
-// uses it for a setting that is not secret.
+// MaskCheckSecrets returns a valid document without the credentials of its health checks: passwords, header values, and
+// the texts that checks send. Lines keep their numbers. A value stays unmasked if an alias also uses the value for a
+// setting that is not secret.
 //
 // The error names a file whose values cannot be replaced safely. The result is valid even then, and contains that file
 // unchanged.
@@ -43,8 +43,8 @@ func lacksCheckSecrets(text string) bool {
 	return !has("check") || !has("password") && !has("headers") && !has("send")
 }
 
-// maskPart masks the secrets in one file. It then parses the result and compares it with the original, in case a wrong
-// position from the parser has changed another setting.
+// maskPart masks the secrets in one file. It then parses the result and compares the result with the original, in case
+// a wrong position from the parser has changed another setting.
 func maskPart(f part) ([]byte, bool) {
 	doc, problem := outline(f.file, f.text, lacksCheckSecrets)
 	if problem != nil {
@@ -79,9 +79,9 @@ func maskPart(f part) ([]byte, bool) {
 // leaf is one use of a scalar.
 type leaf struct {
 	node    ast.Node
-	path    string // the keys that lead to it, such as /pools/db/check/send
+	path    string // the keys that lead to the scalar, such as /pools/db/check/send
 	text    string
-	aliased bool // reached through an alias, so its text is at an earlier leaf
+	aliased bool // reached through an alias, so the scalar's text is at an earlier leaf
 }
 
 // leaves appends the scalars below a node, in the order of the document.

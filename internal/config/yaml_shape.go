@@ -114,7 +114,7 @@ func (s *shape) addPresets(f field, t reflect.Type) {
 func (s *shape) setDefaults(v reflect.Value) {
 	for _, p := range s.presets {
 		value := p.value
-		if value.Kind() == reflect.Slice { // copy it, because the caller may change the elements
+		if value.Kind() == reflect.Slice { // copy the slice, because the caller may change the elements
 			value = reflect.MakeSlice(value.Type(), value.Len(), value.Len())
 			reflect.Copy(value, p.value)
 		}
@@ -122,7 +122,7 @@ func (s *shape) setDefaults(v reflect.Value) {
 	}
 }
 
-// setPreset sets v to the default in the field's tag. It panics if that is invalid.
+// setPreset sets v to the default in the field's tag. It panics if that default is invalid.
 func (f field) setPreset(v reflect.Value) {
 	texts := []string{f.preset}
 	targets := []reflect.Value{v}
@@ -175,7 +175,7 @@ func (f field) checkRange(v reflect.Value) *valueError {
 	return nil
 }
 
-// bound reads a bound of the range tag. It panics on an invalid one.
+// bound reads a bound of the range tag. It panics if the bound is invalid.
 func (f field) bound(text string, t reflect.Type) reflect.Value {
 	b := reflect.New(t).Elem()
 	if err := scalarReader(t)(text, b); err != nil {

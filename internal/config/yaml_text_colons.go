@@ -6,8 +6,8 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// joinColons repairs list elements such as [127.0.0.1:80] inside a flow mapping. The scanner splits them at the colon,
-// although a colon ends a key only before white space (YAML 1.2 section 7.3.3).
+// joinColons repairs list elements such as [127.0.0.1:80] inside a flow mapping. The scanner splits such an element at
+// the colon, although a colon ends a key only before white space (YAML 1.2 section 7.3.3).
 func joinColons(tokens token.Tokens) token.Tokens {
 	out := make(token.Tokens, 0, len(tokens))
 	var open []token.Type // brackets and braces, outermost first

@@ -5,9 +5,9 @@ import "strings"
 // This file prepares text and tokens for the YAML parser. It cuts long lists and mappings into pieces, and
 // repairs tokens that the scanner gets wrong. Its functions keep no state.
 
-// listEntry is an element of a list, with the comments and empty lines after it.
+// listEntry is an element of a list, together with the comments and empty lines that follow the element.
 type listEntry struct {
-	line       int // the line of its dash
+	line       int // the line of the entry's dash
 	start, end int // byte offsets in the list's text
 }
 
@@ -77,8 +77,8 @@ func findBlock(text string, first int) (entries []listEntry) {
 	return entries
 }
 
-// hasNoValue reports whether a line, without its indentation, consists only of key, which includes the colon, and
-// perhaps a comment.
+// hasNoValue reports whether a line, without its indentation, consists only of key and perhaps a comment. key includes
+// the colon.
 func hasNoValue(line, key string) bool {
 	value, ok := strings.CutPrefix(line, key)
 	return ok && isBlank(value) && !strings.HasPrefix(value, "#")

@@ -9,14 +9,14 @@ import (
 )
 
 // The parser's time grows with the square of the number of keys in a mapping. So long runs of lines such as "name:
-// pool" are parsed in batches of pairsAtOnce. The first and the last line of a run stay in place, and the others are
-// inserted into their mapping afterwards.
+// pool" are parsed in batches of pairsAtOnce. The first and the last line of a run stay in place, and the lines between
+// them are inserted into the mapping afterwards.
 const pairsAtOnce = 250
 
 // liftedPairs holds the tokens that were taken out of runs, indexed by the key that precedes them.
 type liftedPairs map[*token.Token]token.Tokens
 
-// liftPairs returns the tokens without the inner lines of long runs, and those lines.
+// liftPairs removes the inner lines of long runs from tokens. It returns the remaining tokens and the removed lines.
 func liftPairs(tokens token.Tokens) (rest token.Tokens, lifted liftedPairs) {
 	if len(tokens) < 3*pairsAtOnce {
 		return tokens, nil
@@ -35,7 +35,7 @@ func liftPairs(tokens token.Tokens) (rest token.Tokens, lifted liftedPairs) {
 	return rest, lifted
 }
 
-// leadingPairs returns the run of pairs with which the tokens begin, without its comments. length counts the run's
+// leadingPairs returns the run of pairs with which the tokens begin, leaving out comments. length counts the run's
 // tokens including the comments.
 func leadingPairs(tokens token.Tokens) (run token.Tokens, length int) {
 	isScalar := func(t *token.Token) bool {

@@ -8,8 +8,8 @@ import (
 )
 
 // A fenced backend gets no requests, not even from an older view, and loses its connections. Two kinds of backend are
-// fenced: the standbys in a pool with "balance: first", and backends that are down according to a check with "down:
-// close".
+// fenced: the standbys in a pool with "balance: first", and backends that are down according to a check with
+// "down: close".
 
 // fencedIn maps each backend that a view fences to the reason. The result includes removed backends. The caller holds
 // mu.
