@@ -1,10 +1,10 @@
-// Package override lets an operator take a backend out of service on all nodes with one command. That is most
-// urgent during an outage, so drains, disables and weights need no quorum, and a node that was down learns them
-// when it returns.
+// Package override lets an operator take a backend out of service on all nodes with one command. Such a command is most
+// urgent during an outage, so drains, disables and weights need no quorum. A node that was down learns of them when it
+// rejoins.
 //
-// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two live nodes
-// publish each table, and others take over if they die. Every node also publishes a report: the commands that its
-// workers have applied, and the requests that are left on drained backends.
+// Every node saves a table of all overrides, and merges the tables that it receives by gossip. Two live nodes publish
+// each table, and other nodes take over if those two die. Every node also publishes a report, which lists the commands
+// that the node's workers have applied and the requests that are left on drained backends.
 //
 // The methods of Controller may be called concurrently. Start at Controller.Command, then read table.go.
 //
@@ -49,9 +49,9 @@ type Options struct {
 	Log     *slog.Logger
 	Now     func() time.Time
 
-	// Count waits, within its own time limit, until the workers and the fast path have applied the last State. It
-	// returns the number of requests in progress for each drained or disabled backend that is still busy. A backend
-	// that may still have sticky sessions or uncounted flows is included even with 0.
+	// Count waits, within its own time limit, until the workers and the fast path have applied the last State. Count
+	// then returns the number of requests in progress for each drained or disabled backend that is still busy. A
+	// backend that may still have sticky sessions or uncounted flows is included even if it has no requests.
 	Count   func(context.Context) (map[lb.BackendID]int, error)
 	Event   func(lb.Event) // reports changes not made by a command on this node; must not block
 	Changed func()         // called after State changes; must not block
@@ -62,14 +62,14 @@ type Controller struct {
 	opts     Options
 	writer   string
 	current  atomic.Pointer[State]
-	received chan struct{} // wakes runExchange
+	received chan struct{} // wakes Run
 	changed  chan struct{} // wakes runReport
 
 	saving sync.Mutex // serialises commands and writes, and guards saved; lock it before mu
 	saved  *replica   // what the file contains; nil if it must be rewritten
 	file   datadir.Writer
 
-	mu      sync.Mutex // guards the fields below and stores to current; never held during I/O
+	mu      sync.Mutex // guards the fields below, and writes to current; never held during I/O
 	config  *config.Config
 	shared  bool // see Configure
 	serving bool
@@ -88,7 +88,7 @@ type State struct {
 	replica replica
 }
 
-// New reads the saved overrides, and returns a warning if they are damaged.
+// New returns a Controller with the saved overrides, and a warning if the saved file is damaged.
 func New(o Options) (c *Controller, warning string) {
 	c = &Controller{opts: o, writer: rand.Text()[:10], received: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
 	var r replica
@@ -110,12 +110,12 @@ func (c *Controller) State() *State { return c.current.Load() }
 type Receipt struct{ dot dot }
 
 // Command saves a change and then applies it. After ErrFull or a disk error, nothing has changed. The exception is
-// datadir.ErrHanging: the change is then in force, and is saved when the disk returns.
+// datadir.ErrHanging: the change is then in force, and is saved when the disk responds again.
 func (c *Controller) Command(o api.BackendOverride, by string) (Receipt, error) {
 	return c.execute(func(t table) (table, dot) { return t.commanded(o, c.writer, c.origin(by)) })
 }
 
-// Restore replaces all overrides with those from a backup. Otherwise it behaves like Command.
+// Restore replaces all overrides with those from a backup. In other respects, Restore behaves like Command.
 func (c *Controller) Restore(overrides map[lb.BackendID]state.Admin, by string) (Receipt, error) {
 	return c.execute(func(t table) (table, dot) {
 		return t.without(func(mark) bool { return true }).with(c.writer, marksOf(overrides, c.origin(by)))
@@ -125,7 +125,7 @@ func (c *Controller) Restore(overrides map[lb.BackendID]state.Admin, by string) 
 // Shared returns the overrides that are not limited to a node.
 func (s *State) Shared() map[lb.BackendID]state.Admin { return s.replica.Table.overrides("") }
 
-// Preview returns the overrides that a node has now, and those that it would have after a command.
+// Preview returns a node's overrides as they are now, and as they would be after a command.
 func (s *State) Preview(o api.BackendOverride, node string) (before, after map[lb.BackendID]state.Admin) {
 	next, _ := s.replica.Table.commanded(o, "preview", mark{})
 	return s.replica.Table.overrides(node), next.overrides(node)
@@ -179,7 +179,7 @@ func (c *Controller) write(r replica) error {
 }
 
 // Configure tells the Controller about the running configuration. The caller must report every configuration, without
-// skipping any. It does not wait for the disk. shared means that all nodes receive the same edits.
+// skipping any. Configure does not wait for the disk. If shared is set, all nodes receive the same edits.
 func (c *Controller) Configure(now *config.Config, shared bool) {
 	c.mu.Lock()
 	same := c.config == now
@@ -190,7 +190,7 @@ func (c *Controller) Configure(now *config.Config, shared bool) {
 	}
 }
 
-// finder returns a function that reports how a backend is present in c, or nil if c is nil.
+// finder returns a function that looks up a backend's presence in c. If c is nil, finder returns nil.
 func finder(c *config.Config) func(lb.BackendID) presence {
 	if c == nil {
 		return nil
@@ -268,7 +268,7 @@ func (c *Controller) CatchUp() { c.exchange() }
 // Wake makes Run reread the other nodes' records. It never blocks.
 func (c *Controller) Wake() { notify(c.received) }
 
-// Run exchanges, saves and confirms changes until ctx ends. Call it when the node serves.
+// Run exchanges, saves and confirms changes until ctx ends. Call Run once the node is serving.
 func (c *Controller) Run(ctx context.Context) {
 	c.mu.Lock()
 	c.serving = true
@@ -286,8 +286,8 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// runReport saves each state before it confirms it to the peers, so that a confirmed command survives even if the
-// issuing node loses its disk.
+// runReport saves each state before confirming that state to the peers, so that a confirmed command survives even if
+// the issuing node loses its disk.
 func (c *Controller) runReport(ctx context.Context) {
 	for {
 		var again <-chan time.Time

@@ -10,8 +10,9 @@ import (
 
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
-// publishers is how many nodes publish each table. One is not enough, because of reinstalled nodes. The peers may still
-// count such a node's earlier identity as a live publisher, but the node itself cannot read that identity's record.
+// publishers is how many nodes publish each table. One publisher is not enough, because that node may be reinstalled.
+// The peers may then still count the node's earlier identity as a live publisher, while the reinstalled node cannot
+// read the record of its earlier identity.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.
@@ -45,9 +46,9 @@ func (c *Controller) exchange() {
 	}
 }
 
-// receive updates c.tables, and returns the tables that are new or changed. It ignores dead nodes. Their gossip records
-// are kept for longer than a table remembers its writers, so merging such a record could bring back a cancelled
-// override.
+// receive updates c.tables, and returns the tables that are new or changed. It ignores dead nodes, because gossip keeps
+// a dead node's record for longer than a table remembers its writers. Merging such a record could therefore bring back
+// a cancelled override.
 func (c *Controller) receive() (fresh []table) {
 	if c.opts.Cluster == nil {
 		return nil
@@ -69,9 +70,9 @@ func (c *Controller) receive() (fresh []table) {
 	return fresh
 }
 
-// publishTable publishes the table unless enough other live nodes already publish an equal one. A change therefore
-// costs only a few large records, instead of one per node. If there are too many publishers, those with the lowest
-// names continue.
+// publishTable publishes the table unless enough other live nodes already publish an equal table. A change therefore
+// costs only a few large records, instead of a record per node. If there are too many publishers, the nodes with the
+// lowest names keep publishing.
 func (c *Controller) publishTable(t table) error {
 	publishes, others := c.published != nil && c.published.equal(t), 0
 	for name, o := range c.tables {

@@ -10,15 +10,17 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// replica is one node's copy of the table, together with that node's own observations. It uses no I/O and no clock, and
-// is saved as JSON across restarts. Its methods replace the maps instead of modifying them, so a copy is a snapshot.
+// replica is one node's copy of the table, together with that node's own observations. A replica uses no I/O and no
+// clock, and is saved as JSON across restarts. Its methods replace the maps instead of modifying them, so a copy of a
+// replica is a snapshot.
 type replica struct {
 	Table    table                      `json:"table"`
 	Backends map[lb.BackendID]backend   `json:"backends,omitempty"` // the backends that have marks
 	Since    map[lb.BackendID]time.Time `json:"since,omitempty"`    // start of each drain on this node
 }
 
-// presence says whether a backend is in this node's configuration, and how it got there.
+// presence says whether a backend is in this node's configuration, and if so, whether the backend was listed or
+// discovered.
 type presence string
 
 const (
@@ -28,16 +30,16 @@ const (
 )
 
 type backend struct {
-	Presence presence `json:"presence,omitempty"` // how it was last present
+	Presence presence `json:"presence,omitempty"` // the backend's presence when this node last had it
 	Absent   bool     `json:"absent,omitempty"`
-	Ending   []dot    `json:"ending,omitempty"` // the marks that it had when this node removed it
-	// Retained is set while a live node still lists the backend in its own configuration file. Its marks then survive
-	// if it is added here again.
+	Ending   []dot    `json:"ending,omitempty"` // the backend's marks at the time when this node removed the backend
+	// Retained is set while a live node still lists the backend in that node's configuration file. The backend's marks
+	// then survive if the backend is added to this node again.
 	Retained bool `json:"retained,omitempty"`
 }
 
 // commanded returns the table after applying a command, and the command's dot. Repeating a command creates a new mark,
-// so that it also wins over a cancellation that has not arrived yet.
+// so that the repeated command also wins over a cancellation that has not arrived yet.
 func (t table) commanded(o api.BackendOverride, writer string, origin mark) (table, dot) {
 	origin.ID, origin.Node = o.ID, o.Node
 	var added []mark
@@ -71,7 +73,7 @@ func (t table) commanded(o api.BackendOverride, writer string, origin mark) (tab
 	return t.with(writer, added)
 }
 
-// marksOf returns marks that reproduce the given overrides. origin supplies their remaining fields.
+// marksOf returns marks that reproduce the given overrides. The remaining fields of each mark are copied from origin.
 func marksOf(overrides map[lb.BackendID]state.Admin, origin mark) (marks []mark) {
 	for id, a := range overrides {
 		for k, set := range map[kind]bool{drain: a.Drain, disable: a.Disable, weight: a.Weight != nil} {
@@ -112,8 +114,8 @@ func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 }
 
 // observe updates the replica after a configuration change. Removing a backend does not remove its marks, because other
-// nodes may still have the backend and would send it requests again. The marks are removed when an operator adds the
-// backend again, or by collect.
+// nodes may still have the backend, and without the marks they would send it requests again. The marks end when an
+// operator adds the backend again, or when collect removes them.
 func (r *replica) observe(find func(lb.BackendID) presence) {
 	dots := map[lb.BackendID][]dot{}
 	for _, m := range r.Table.Marks {
@@ -138,9 +140,9 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 	r.Backends, r.Table = next, r.Table.without(func(m mark) bool { return ended[m.dot] })
 }
 
-// collect removes the marks of backends that this node has removed and that no peer has either. It is the only way in
-// which a discovered backend's marks end. So for such a backend, collect does not wait for dead peers, provided that a
-// majority of the nodes is alive.
+// collect removes a backend's marks once this node has removed the backend and no peer has it either. Nothing else ends
+// the marks of a discovered backend. For such a backend, collect therefore does not wait for dead peers, provided that
+// a majority of the nodes is alive.
 func (r *replica) collect(peers []peer) {
 	live := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
 	ended := map[dot]bool{}
@@ -178,9 +180,9 @@ func (r *replica) hasEnding() bool {
 }
 
 // inForce returns the overrides in force on a node, and records when new drains start. A drain starts when the node
-// receives it, so that clock differences cannot abort requests early. A starting node has no requests to abort, so it
-// uses the time of the command instead. If it began the drain afresh, sticky sessions would return to a backend that
-// was already empty.
+// receives the command, so that clock differences cannot abort requests early. A starting node has no requests to
+// abort, so it uses the time of the command instead. If a starting node began the drain afresh, sticky sessions would
+// return to a backend that was already empty.
 func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.BackendID]state.Admin {
 	all, since := r.Table.overrides(node), map[lb.BackendID]time.Time{}
 	for _, m := range r.Table.on(node) {

@@ -15,7 +15,7 @@ const listSize = 16 << 10 // maximum bytes for each list of backends in a report
 
 var reportTopic = gossip.Topic[report]{Spec: gossip.OverridesApplied}
 
-// report is what a node publishes about the overrides that its workers and fast path have applied.
+// report is the record in which a node publishes the overrides that its workers and fast path have applied.
 type report struct {
 	Applied map[string]uint64    `json:"applied"`          // for each writer, its writer.Last
 	Busy    map[lb.BackendID]int `json:"busy,omitempty"`   // see Options.Count
@@ -30,8 +30,8 @@ type peer struct {
 	report report
 }
 
-// publishReport publishes the report for s. It returns true if the report is final, because no drained backend is still
-// busy.
+// publishReport publishes the report for s, and returns true if that report is final. A report is final once no drained
+// backend is busy.
 func (c *Controller) publishReport(ctx context.Context, s *State) (final bool) {
 	busy, err := c.opts.Count(ctx)
 	if err != nil {
@@ -106,7 +106,7 @@ func (c *Controller) Confirmations(r Receipt) (pending, unreachable []string) {
 	return pending, unreachable
 }
 
-// Progress returns the state of a backend's drain on every node, this one first.
+// Progress returns the state of a backend's drain on every node, starting with this node.
 func (c *Controller) Progress(ctx context.Context, id lb.BackendID) []api.DrainProgress {
 	s, self := c.State(), peer{name: c.opts.Node, alive: true}
 	if busy, err := c.opts.Count(ctx); err == nil {

@@ -8,20 +8,21 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// maxWriters limits how many writers a table remembers after their last mark is gone. If more processes than this
-// execute commands while a node is unreachable, that node can bring a cancelled override back when it returns.
+// maxWriters limits how many writers without any marks a table remembers. If more than maxWriters processes execute
+// commands while a node is unreachable, that node can bring back a cancelled override when it rejoins.
 const maxWriters = 512
 
-// table holds the cluster's overrides. It is an observed-remove set without tombstones (Bieniusa et al., "An optimized
-// conflict-free replicated set", 2012). A command removes only the marks that its node has seen. For example, if one
-// node cancels a drain while another issues it again, the new drain survives. A table is immutable.
+// table holds the cluster's overrides. A table is an observed-remove set without tombstones (Bieniusa et al., "An
+// optimized conflict-free replicated set", 2012). A command removes only the marks that the issuing node has seen. For
+// example, if one node cancels a drain while another node issues the drain again, the new drain survives. A table is
+// immutable.
 type table struct {
 	Marks   []mark            `json:"marks,omitempty"` // sorted by dot
 	Writers map[string]writer `json:"writers,omitempty"`
 }
 
 // dot uniquely identifies a mark by its writer and a sequence number. A writer is one lbd process rather than a node,
-// because a node restored from an old disk image would reuse its numbers.
+// because a node restored from an old disk image would reuse sequence numbers.
 type dot struct {
 	Writer string `json:"w"`
 	Number uint64 `json:"n"`
@@ -30,7 +31,7 @@ type dot struct {
 // writer records two readings of the table's logical clock for one writer.
 type writer struct {
 	Last uint64 `json:"last"` // the table has seen all of the writer's marks up to this number
-	Used uint64 `json:"used"` // when one of its marks was last created or removed
+	Used uint64 `json:"used"` // when one of the writer's marks was last created or removed
 }
 
 type kind string
@@ -48,13 +49,14 @@ type mark struct {
 	Kind   kind         `json:"kind"`
 	Node   string       `json:"node,omitempty"` // empty for all nodes
 	Weight int          `json:"weight,omitempty"`
-	// Lifts, if set, makes this mark an exception. It names a cluster-wide mark that has no effect on Node.
+	// Lifts, if set, makes this mark an exception for Node: the cluster-wide mark that Lifts names has no effect on
+	// that node.
 	Lifts dot    `json:"lifts,omitzero"`
 	Time  int64  `json:"time,omitempty"` // when the command was issued, in Unix seconds
 	By    string `json:"by,omitempty"`
 }
 
-// merge returns the union of two tables, without the marks that one of them has removed.
+// merge returns the union of two tables, without the marks that either table has removed.
 func (t table) merge(o table) table {
 	out := table{Writers: map[string]writer{}}
 	maps.Copy(out.Writers, t.Writers)
@@ -81,8 +83,8 @@ func byDot(a, b mark) int {
 	return cmp.Or(cmp.Compare(a.Writer, b.Writer), cmp.Compare(a.Number, b.Number))
 }
 
-// normalized sorts the marks of a new table. If more than maxWriters writers have no marks, it forgets the oldest of
-// them.
+// normalized sorts the marks of a new table. If more than maxWriters writers have no marks, normalized forgets the
+// oldest of those writers.
 func (t table) normalized() table {
 	slices.SortFunc(t.Marks, byDot)
 	if len(t.Writers) <= maxWriters {
@@ -125,8 +127,8 @@ func (t table) without(match func(mark) bool) table {
 	return out.normalized()
 }
 
-// with returns the table with the named writer's new marks added, and the dot by which nodes confirm the change. A
-// command that only removes marks also gets a dot.
+// with adds the named writer's new marks. It returns the resulting table, and the dot by which nodes confirm the
+// change. A command that only removes marks also gets a dot.
 func (t table) with(name string, marks []mark) (table, dot) {
 	out, last := table{slices.Clone(t.Marks), map[string]writer{}}, dot{name, t.clock() + 1}
 	maps.Copy(out.Writers, t.Writers)
