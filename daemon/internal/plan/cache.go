@@ -5,8 +5,8 @@ import (
 )
 
 // cacheSharing returns the nodes that share the HTTP cache or rate limits, or nil if this node shares neither. A member
-// with weight 0 is draining, so it owns no responses but still receives invalidations. The same goes for a member that
-// seems dead, until an epoch removes it.
+// with weight 0 is draining, so it owns no responses but still receives invalidations. A member that seems dead is
+// treated in the same way until an epoch removes that member.
 func cacheSharing(f Observed) *state.CacheSharing {
 	if !f.Clustered || !f.Config.ConnectsNodes() || f.Config.Cluster == nil {
 		return nil
@@ -25,6 +25,6 @@ func cacheSharing(f Observed) *state.CacheSharing {
 	return s
 }
 
-// SharesCache reports whether other nodes can use this node's cache and limits. It is false until the node is ready,
-// because a record published any earlier would not be gossiped again soon.
+// SharesCache reports whether other nodes can use this node's cache and limits. The result is false until the node is
+// ready, because a record published any earlier would not be gossiped again soon.
 func (d *Desired) SharesCache() bool { return d.Ready && !d.Stalled && d.State.Cache != nil }

@@ -11,7 +11,7 @@ import (
 )
 
 // NATVIPs returns the VIPs of NAT services. Each NAT flow belongs to one node, so these VIPs are steered by rows, like
-// those of listeners.
+// the VIPs of listeners.
 func NATVIPs(services []steering.SteeredService) (vips []steering.VIP) {
 	for _, s := range services {
 		if s.IsNAT() {
@@ -48,7 +48,7 @@ func natNotes(f Observed, s *config.Service) []string {
 	return nil
 }
 
-// NATProblems reports each NAT service that has no backend with the same IP version as its VIP.
+// NATProblems reports each NAT service in which no backend has the same IP version as the service's VIP.
 func NATProblems(c *config.Config) (all []api.Problem) {
 	for _, s := range c.Services {
 		if !s.IsNAT() {

@@ -12,21 +12,22 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// In a LAN where no router spreads the VIPs over the nodes, one node per VIP answers ARP and neighbour discovery. It is
-// chosen by rendezvous hashing over the members of the current epoch, so when a node leaves, only its own VIPs move.
-// Two nodes may both answer for a few seconds, which is harmless because each serves what it receives.
+// In a LAN where no router spreads the VIPs over the nodes, one node per VIP answers ARP and neighbour discovery. That
+// node is chosen by rendezvous hashing over the members of the current epoch, so when a node leaves, only its own VIPs
+// move. Two nodes may both answer for a few seconds. This overlap is harmless, because each node serves the packets
+// that it receives.
 
 // Neighbour is what a node publishes about its replies to ARP and neighbour discovery.
 type Neighbour struct {
 	MACs   []string         `json:"macs"`
 	VIPs   []netip.Addr     `json:"vips"` // the VIPs for which the node is able to reply
 	Claims []steering.Claim `json:"claims"`
-	Down   int              `json:"down,omitempty"` // number of its interfaces without a link
-	// Unlinked is set if the node cannot reach the clients, although its interfaces may have a link.
+	Down   int              `json:"down,omitempty"` // number of the node's interfaces that have no link
+	// Unlinked is set if the node cannot reach the clients, even if the node's interfaces have a link.
 	Unlinked bool `json:"unlinked,omitempty"`
 }
 
-// failedLinks returns the number of failed links. When choosing the node that replies for a VIP, fewer is better.
+// failedLinks returns the number of failed links. A node with fewer failed links is preferred for replying for a VIP.
 func (n Neighbour) failedLinks() int {
 	if n.Unlinked {
 		return max(n.Down, 1)
@@ -48,8 +49,8 @@ func VIPAddresses(f Observed) (all []netip.Addr) {
 	return slices.Compact(all)
 }
 
-// AnswerableVIPs returns the VIPAddresses for which this node can reply. Without the XDP program it omits addresses
-// that only services use, since services need XDP.
+// AnswerableVIPs returns the VIPAddresses for which this node can reply. If the node lacks the XDP program, the result
+// omits addresses that only services use, because services need XDP.
 func AnswerableVIPs(f Observed) []netip.Addr {
 	return slices.DeleteFunc(VIPAddresses(f), func(vip netip.Addr) bool {
 		return !f.forwards() &&
@@ -90,8 +91,8 @@ func assignment(f Observed) steering.Assignment {
 	return a
 }
 
-// repliedByPeer reports whether another node replied for a VIP according to its last record,
-// and found no foreign host.
+// repliedByPeer reports whether another node's last record shows that this peer replied for a VIP and found no foreign
+// host using the address.
 func repliedByPeer(f Observed, vip netip.Addr) bool {
 	for name, n := range f.Neighbours {
 		for _, c := range n.Claims {
@@ -104,8 +105,8 @@ func repliedByPeer(f Observed, vip netip.Addr) bool {
 }
 
 // replyingNode returns the member that should reply for a VIP, or "" if none can. Members with a failed link rank last,
-// because the VIP may be on that link's network. A draining member is chosen only if all are draining, so that open
-// connections keep working.
+// because the VIP may be on that link's network. A draining member is chosen only if all members are draining. One of
+// them must then still reply, so that open connections keep working.
 func replyingNode(f Observed, vip netip.Addr) string {
 	able := slices.DeleteFunc(slices.Clone(CurrentMembers(f.Epochs)), func(m steering.Member) bool {
 		return !slices.Contains(f.Neighbours[m.Name].VIPs, vip) || isLost(f, m.Name)
@@ -121,8 +122,8 @@ func replyingNode(f Observed, vip netip.Addr) string {
 	}).Name
 }
 
-// isLost reports whether a peer must not attract a VIP's packets. Either it is dead, although the epoch may still list
-// it, or it would forward the packets by outdated rows.
+// isLost reports whether a peer must not attract a VIP's packets. That is the case if the peer is dead but perhaps
+// still listed in the epoch, or if the peer would forward the packets by outdated rows.
 func isLost(f Observed, name string) bool {
 	return slices.Contains(f.Stale, name) ||
 		slices.ContainsFunc(f.Peers, func(p api.Peer) bool { return p.Name == name && !p.Self && !p.State.Serves() })

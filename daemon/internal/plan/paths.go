@@ -16,7 +16,7 @@ import (
 // service to a backend therefore has its own health, which does not affect the pool's other users.
 
 // PathTargets returns a probe target for each path of each service without NAT. Paths are probed with the timing of the
-// pool's check, or with defaults if it has none. own lists this node's addresses.
+// pool's check, or with defaults if the pool has no check. The argument own lists this node's addresses.
 func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 	for _, s := range c.Services {
 		p := c.Pool(s.Pool)
@@ -41,9 +41,9 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 	return all
 }
 
-// CheckPath returns the path over which a udp or dns check should reach a backend. It is the path of the first UDP
-// service without NAT that uses the pool and the port. The check goes this way because the backend may listen only on
-// the VIP.
+// CheckPath returns the path over which a udp or dns check should reach a backend. That path belongs to the first UDP
+// service without NAT that uses the pool and the port. The check takes the service's path because the backend may
+// listen only on the VIP.
 func CheckPath(c *config.Config, pool string, at netip.AddrPort) (path steering.BackendPath, found bool) {
 	for _, s := range c.Services {
 		if s.Pool == pool && !s.IsNAT() && s.Transport() == lb.UDP && s.Bind.HasPort(at.Port()) {
@@ -71,11 +71,11 @@ func pathOf(s *config.Service) steering.BackendPath {
 	return steering.BackendPath{VIP: vip, Forward: s.Forward}
 }
 
-// Disputes lists the backends that are down or busy from this node's point of view, but up for all its peers.
+// Disputes lists the backends that are down or busy from this node's point of view, but up for all other nodes.
 type Disputes struct {
 	Backends map[lb.BackendID]bool
-	// Replying lists the paths to these backends whose last probe was answered. In that case only this node's health
-	// check is failing, so the service keeps using the backend.
+	// Replying lists the paths that lead to a disputed backend and whose last probe was answered. For such a backend,
+	// only this node's health check is failing, so the service keeps using the backend.
 	Replying map[lb.BackendID]bool
 }
 
@@ -103,8 +103,9 @@ func DisputesOf(c *config.Config, reports []api.HealthReport) Disputes {
 	return d
 }
 
-// reachableBackends is like serviceBackends, but excludes backends whose path is down. If that would leave none, it
-// ignores path health, because a filter may be dropping the replies to probes but not those to clients.
+// reachableBackends is like serviceBackends, but excludes backends whose path is down. If no backend would be left,
+// path health is ignored, because a filter may be dropping the replies to probes while letting the replies to clients
+// pass.
 func reachableBackends(f Observed, s *config.Service, p *config.Pool) []steering.SteeredBackend {
 	all := serviceBackends(f, s, p, func(b *config.Backend) bool { return f.Health[steering.PathID(s.Name, b.Address)] != lb.Down })
 	for _, b := range all {

@@ -2,7 +2,7 @@
 // Drains, failures and reloads combine in too many ways for a handler per event, so one function computes the
 // whole desired state each time.
 //
-// It has no I/O and no clock; package node observes, and applies the result. Start at Derive.
+// The package has no I/O and no clock. Package node makes the observations, and applies the result. Start at Derive.
 package plan
 
 import (
@@ -107,17 +107,17 @@ type Desired struct {
 	Reach      []steering.Reach    // one entry per VIP
 }
 
-// Derive computes the desired state from the observed one. It uses no clock and no I/O, so
-// equal inputs give equal results.
+// Derive computes the desired state from the observed state. Derive uses no clock and no I/O, so equal inputs give
+// equal results.
 func Derive(f Observed) Desired {
 	d := Desired{State: WorkerState(f)}
 	d.Withdrawn = withdrawn(f)
 	d.Steering, d.Notes = planSteering(f, d.Withdrawn)
 	slots, _ := CountSlots(f.Sockets)
 	d.Ready = slots > 0 && !f.SlotsGone || onlyServices(f) || slots == 0 && everyListenerDrains(f)
-	// When this node's workers stop accepting, those on the other nodes may have stopped too. It is then better to keep
-	// the rows and routes, because connections wait in the accept queues and services need no worker. A cluster member
-	// therefore stays ready, and leaves the decision to package readiness, which asks the peers.
+	// When this node's workers stop accepting, the other nodes' workers may have stopped too. In that case the node had
+	// better keep its rows and routes, because connections wait in the accept queues and services need no worker. A
+	// cluster member therefore stays ready, and leaves the decision to package readiness, which asks the peers.
 	d.Stalled = !d.Ready && slots > 0 && f.Clustered && f.WasReady
 	d.Ready = (d.Ready || d.Stalled) && !f.AwaitsSharedConfig
 	if d.Ready && f.Starting && awaitsChecks(f.Config, &d.State) {
@@ -193,8 +193,8 @@ func WorkerState(f Observed) state.State {
 	return s
 }
 
-// sessionKey returns the key for sticky session cookies, or nil if no pool uses them. It is derived from the seed,
-// which all nodes share and which survives restarts and cluster key rotation.
+// sessionKey returns the key for sticky session cookies, or nil if no pool uses such cookies. The key is derived from
+// the seed, which all nodes share and which survives restarts and cluster key rotation.
 func sessionKey(f Observed) []byte {
 	if !slices.ContainsFunc(f.Config.Pools, func(p *config.Pool) bool { return p.Sticky != nil }) {
 		return nil
@@ -218,9 +218,9 @@ func secretFrom(f Observed, purpose string) []byte {
 	return key
 }
 
-// drainingListeners returns the drained listeners whose withdrawal has reached the peers, mapped to whether the drain
-// is overdue. It ignores overrides for listeners that are not configured; those are kept in case the listener comes
-// back.
+// drainingListeners returns the drained listeners whose withdrawal has reached the peers. Each listener maps to true if
+// its drain is overdue. The result ignores overrides for listeners that are not configured. Such overrides are kept in
+// case the listener comes back.
 func drainingListeners(f Observed) map[string]bool {
 	var out map[string]bool
 	for _, l := range f.Config.Listeners {
@@ -286,9 +286,9 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 	return s, notes
 }
 
-// IsLocal reports whether a listener's address belongs to this node alone: a wildcard, a
-// loopback address, or one of an interface other than lo. Any other address is a VIP, which
-// the nodes of a cluster share.
+// IsLocal reports whether a listener's address belongs to this node alone. That is true of a wildcard, a loopback
+// address, and the address of an interface other than lo. Any other address is a VIP, which the nodes of a cluster
+// share.
 func IsLocal(a netip.Addr, addresses []netip.Addr) bool {
 	a = a.Unmap().WithZone("")
 	return a.IsUnspecified() || a.IsLoopback() || slices.Contains(addresses, a)
@@ -324,7 +324,7 @@ func configNotes(c *config.Config) []string {
 }
 
 // overrideNotes returns status notes about the operator overrides. An override may name a backend that is not
-// configured here, since it is kept as long as another node has that backend.
+// configured here, because the override is kept as long as another node has that backend.
 func overrideNotes(c *config.Config, o datadir.Overrides) []string {
 	var notes []string
 	if !o.DrainSince.IsZero() {
@@ -391,8 +391,8 @@ type Target struct {
 }
 
 // AttractsMoreThan reports whether the node has become ready or announces an additional address, compared with old. If
-// so, the fast path must be updated before routers and peers are told, because its old sockets and rows would reset the
-// new connections.
+// so, the fast path must be updated before routers and peers are told, because the fast path's old sockets and rows
+// would reset the new connections.
 func (d Desired) AttractsMoreThan(old *Desired) bool {
 	return d.Ready && !old.Ready || slices.ContainsFunc(d.Announced, func(a netip.Addr) bool {
 		_, had := slices.BinarySearchFunc(old.Announced, a, netip.Addr.Compare)

@@ -9,23 +9,23 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// An old primary database that restarts after a failover still claims to be the primary. When it is demoted, any writes
-// that it accepted are discarded. No health check can tell it from the newly elected primary. The nodes therefore
-// remember which primary they use, and replace it only when it fails the check on all of them.
+// An old primary database that restarts after a failover still claims to be the primary. When that database is demoted,
+// any writes that it accepted are discarded. No health check can tell the old primary from the newly elected one. The
+// nodes therefore remember which primary they use, and replace that primary only when it fails the check on all nodes.
 
 // Primary is the backend to which one node sends a pool's writes.
 type Primary struct {
 	Address string `json:"address"`
-	Name    string `json:"name,omitempty"`   // host name, which keeps it the primary if its address changes
+	Name    string `json:"name,omitempty"`   // host name, so that the backend stays the primary if its address changes
 	Term    uint64 `json:"term"`             // grows with each replacement
-	Passes  bool   `json:"passes,omitempty"` // it is up from that node's point of view, and not drained
-	// Contested is set if another backend was passing the check at the time of this backend's last pass. The other
-	// backend is then not a newly elected successor, so it does not replace a primary that is merely busy.
+	Passes  bool   `json:"passes,omitempty"` // the node sees the backend as up, and the backend is not drained
+	// Contested is set if another backend was also passing the check when this backend last passed. The other backend
+	// is then not a newly elected successor, so it does not replace a primary that is merely busy.
 	Contested bool `json:"contested,omitempty"`
 }
 
-// Primaries maps a pool's name to its primary. It covers the pools with config.Pool.KeepsPrimary that have ever had
-// one.
+// Primaries maps a pool's name to its primary. The map covers the pools with config.Pool.KeepsPrimary that have ever
+// had a primary.
 type Primaries map[string]Primary
 
 // NextPrimaries computes the primaries that follow f.Primaries. peers holds the primaries of the other live nodes.
@@ -52,14 +52,14 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 	best := strongest(p, claims)
 	i, term := best.indexIn(p), best.Term
 	contested := own.Contested && i == own.indexIn(p)
-	// A primary without a check result yet counts as Usable, and the pool waits for it.
+	// A primary without a check result yet counts as Usable, and the pool waits for that result.
 	if stays := best.Passes || i >= 0 && (facts[i].Verdict() == state.Usable || contested && facts[i].Verdict() == state.Busy); !stays {
 		if first := state.Select(state.PolicyOf(p), facts).Selected; len(first) > 0 && passes(first[0]) {
 			i, term = first[0], max(term, own.Term)+1
 		}
 	}
 	if i < 0 {
-		return own // discovery may list it again
+		return own // discovery may list the primary again
 	}
 	if passes(i) {
 		contested = false

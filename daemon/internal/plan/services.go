@@ -74,8 +74,8 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 	return merge(withBackups(main, backup))
 }
 
-// withBackups sets the weights of the idle group to 0. That is the backups, unless no main backend takes new flows and
-// a backup does.
+// withBackups returns the main backends and the backups, with the weights of the idle group set to 0. Normally the
+// backups are idle. The main backends are idle instead if none of them takes new flows and some backup does.
 func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBackend {
 	takes := func(b steering.SteeredBackend) bool { return b.TakesNew }
 	idle := backup
@@ -88,8 +88,8 @@ func withBackups(main, backup []steering.SteeredBackend) []steering.SteeredBacke
 	return append(main, backup...)
 }
 
-// backupsJoin reports whether backups should serve alongside the main backends, because too few of those are up. A
-// backend that is down only for this node counts as up, because it still serves the other nodes.
+// backupsJoin reports whether backups should serve alongside the main backends, because too few main backends are up. A
+// backend that is down only for this node counts as up, because that backend still serves the other nodes.
 func backupsJoin(f Observed, p *config.Pool, policy state.Policy, facts []state.Backend) bool {
 	facts = slices.Clone(facts)
 	for i, b := range p.Backends {
@@ -173,8 +173,8 @@ func protect(p config.ProtectSettings, banned []netip.Prefix) ([]steering.Steere
 	return sources, steering.SourceLimits{Packets: p.PacketsPerSecond, SYNs: p.SYNsPerSecond, IPv6Prefix: p.IPv6Prefix}
 }
 
-// protectedBinds returns the listening addresses to which protect applies, or nil if it limits no source. The address
-// on which other nodes connect is exempt.
+// protectedBinds returns the listening addresses to which protect applies, or nil if protect limits no source. The
+// address on which other nodes connect is exempt.
 func protectedBinds(f Observed) (binds []netip.AddrPort) {
 	for _, b := range f.Sockets {
 		if c := f.Config; (c.Protect.LimitsSources() || len(f.Banned) > 0) && (c.Cluster == nil || b.Bind != c.Cluster.CacheBind()) {

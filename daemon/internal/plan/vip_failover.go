@@ -9,12 +9,12 @@ import (
 )
 
 // A VIP is withdrawn per port, but routes have no ports, so the router keeps sending the VIP's packets to this node.
-// The node keeps its established connections. It forwards new connections to members that serve the VIP, using a
+// The node keeps its established connections, and forwards new connections to members that serve the VIP, using a
 // separate set of rows. After the withdrawal ends, segments that match no local connection still go to those members,
 // until the members have published their connections.
 
-// planFailover selects the VIPs whose new connections go to other members. It also selects those members, which must
-// serve all of the selected VIPs.
+// planFailover selects the VIPs whose new connections go to other members, and the members that receive those
+// connections. Each of these members must serve all of the selected VIPs.
 func planFailover(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
 	var to []string
 	first := true

@@ -10,10 +10,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A node that lacks a VIP cannot take that VIP's connections from its peers. So until every member has the VIP,
-// new connections stay on the node that receives them. Until these connections are published, a node that receives
-// one of their segments looks for the connection locally first. They break if the router picks another node in
-// that period, so a mere gossip delay must not put a VIP into this state.
+// A node that lacks a VIP cannot take that VIP's connections from its peers. So until every member has the VIP, new
+// connections stay on the node that receives them. Until these connections are published, a node that receives one of
+// their segments looks for the connection locally first. The connections break if the router picks another node in that
+// period, so a mere gossip delay must not make a VIP count as partially deployed.
 
 // MarkVIPs marks the VIPs whose new connections stay on the receiving node.
 func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {
@@ -54,8 +54,8 @@ func missingAt(f Observed, vips []steering.VIP) map[steering.VIP][]string {
 	return found
 }
 
-// announced returns the VIPs to announce to routers. Like /readyz, it returns none while the node is starting or
-// draining. A withdrawn node keeps the VIPs that no other node serves.
+// announced returns the VIPs to announce to routers. The result is empty while the node is starting or draining, just
+// as /readyz fails then. A withdrawn node keeps the VIPs that no other node serves.
 func announced(f Observed, d Desired) []netip.Addr {
 	switch {
 	case !d.Ready || d.State.Draining || AwaitsJoin(f.Epochs, f.Config.Node.Name):
@@ -66,8 +66,8 @@ func announced(f Observed, d Desired) []netip.Addr {
 	return d.Servable
 }
 
-// servable returns the sorted VIP addresses at which at least one listener or service can serve. One is enough, because
-// routes have no ports. Services count only if the XDP program is attached.
+// servable returns the sorted VIP addresses at which at least one listener or service can serve. A single listener or
+// service is enough, because routes have no ports. Services count only if the XDP program is attached.
 func servable(f Observed) (all []netip.Addr) {
 	for _, l := range f.Config.Listeners {
 		if _, drains := f.Overrides.Listeners[l.Name]; !drains && !IsLocal(l.Bind.Addr(), f.Addresses) {
@@ -103,8 +103,8 @@ func DeadPeers(f Observed) (names, notes []string) {
 	return names, notes
 }
 
-// AwaitsJoin reports whether the node knows of a cluster that it has not joined yet. Until it joins, the members would
-// drop the packets that it forwards.
+// AwaitsJoin reports whether the node knows of a cluster that it has not joined yet. Until the node joins, the members
+// would drop any packets that it forwarded to them.
 func AwaitsJoin(epochs []steering.Epoch, name string) bool {
 	return len(epochs) > 0 && !ListedEver(epochs, name)
 }
