@@ -23,8 +23,8 @@ import (
 // Intervals of the controller.
 const (
 	measureEvery = 500 * time.Millisecond
-	// A peer that reports a new fault is waiting for this node to confirm it, so the next few measurements follow
-	// sooner.
+	// A peer that reports a new fault is waiting for this node to confirm the fault, so the next few measurements
+	// follow sooner.
 	quickEvery, quickMeasurements = 60 * time.Millisecond, 4
 )
 
@@ -42,8 +42,8 @@ type Options struct {
 	Note    func(lb.Event)      // receives an event after each change of State.Withdrawn
 	Changed func()              // called after each change of State
 	Marker  string              // file that exists while the node is withdrawn, so that the next process knows
-	// Suspect is set if the node joins with a known fault. It then starts out withdrawn, so that it gets no rows while
-	// it waits for a peer to confirm the fault.
+	// Suspect is set if the node joins with a known fault. The node then starts out withdrawn, so that it gets no rows
+	// while it waits for a peer to confirm the fault.
 	Suspect bool
 	Log     *slog.Logger
 }
@@ -56,8 +56,8 @@ type View struct {
 	Accepting    bool              // at least one worker is responsive on all its threads
 	Stalled      bool              // no thread has accepted connections for some seconds
 	VIPs         []netip.Addr      // the VIPs that the node can serve, sorted
-	Replying     []netip.Addr      // the VIPs from which the node sends replies, so excluding direct server return
-	Detached     string            // why a fast path interface lacks the XDP program; empty if none does
+	Replying     []netip.Addr      // the VIPs from which the node sends replies; excludes direct server return
+	Detached     string            // why a fast path interface lacks the XDP program; empty if all have it
 	Attached     bool              // there are fast path interfaces, and all have the XDP program
 	Undiscovered map[string]bool   // pools without backends, because their discovery has never succeeded
 	Unresolved   map[string]bool   // never-resolved host names in pools with balance: first
@@ -67,9 +67,9 @@ type View struct {
 	Current      bool   // the node runs the cluster's shared configuration
 }
 
-// inUse returns v without the backends that get no new requests, and separately the set of those backends. Reaching
-// such a backend says nothing about real traffic. So it must not hide the loss of a pool on this node, and must not be
-// used to confirm a peer's loss of that pool.
+// inUse returns a copy of v without the backends that get no new requests, and separately the set of those backends.
+// Reaching such a backend says nothing about real traffic. A reachable but unused backend must therefore neither hide
+// the loss of a pool on this node, nor confirm a peer's loss of that pool.
 func (v View) inUse() (View, map[lb.BackendID]bool) {
 	c, unused := *v.Config, map[lb.BackendID]bool{}
 	c.Pools = slices.Clone(c.Pools)
@@ -108,8 +108,8 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 	return v, unused
 }
 
-// hasVIPs reports whether the node has any VIP. It counts services too, even if the node cannot serve them for lack of
-// the XDP program.
+// hasVIPs reports whether the node has any VIP. The VIPs of services count too, even if the node cannot serve them for
+// lack of the XDP program.
 func (v View) hasVIPs() bool { return len(v.VIPs)+len(v.Replying)+len(v.Config.Services) > 0 }
 
 // Cluster publishes and receives reports.
@@ -239,7 +239,7 @@ func (c *Controller) publish(own report) {
 	}
 }
 
-// store replaces the state, and notifies the node if it has changed.
+// store replaces the state, and notifies the node if the state has changed.
 func (c *Controller) store(s State) {
 	before := c.State()
 	if reflect.DeepEqual(s, before) {

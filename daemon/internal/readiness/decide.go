@@ -1,15 +1,16 @@
-// Package readiness takes a node out of service if it is running but cannot serve, for example because its switch port
-// drops packets. Gossip still reports such a node as alive, so it would otherwise keep its share of the clients.
+// Package readiness takes a node out of service if the node is running but cannot serve, for example because its switch
+// port drops packets. Gossip still reports such a node as alive, so without this package the node would keep its share
+// of the clients.
 //
-// A node withdraws if it has a fault on the traffic's path that another node does not have. It then gets no rows,
-// answers no ARP requests and announces no routes.
+// A node withdraws if it has a fault on the traffic's path and another node does not have that fault. The withdrawn
+// node gets no rows, answers no ARP requests and announces no routes.
 //
 // Each node publishes a report of its faults. A fault counts only after a peer has read the report, repeated the
-// measurement, and confirmed that the same check passes there. A fault that all nodes share, such as a dead pool,
-// therefore withdraws no node, in whatever order the nodes detect it. Nor does a crash or a partition, because both
-// prevent the confirmation.
+// measurement, and confirmed that the same check passes on the peer. So if all nodes share a fault, such as a dead
+// pool, no node withdraws, in whatever order they detect the fault. A crash or a partition withdraws no node either,
+// because both prevent the confirmation.
 //
-// Evidence is direct if the node can see the fault itself, such as a missing carrier or route. It is indirect if
+// Evidence is direct if the node itself can see the fault, such as a missing carrier or route. Evidence is indirect if
 // something has merely failed to reply, which also happens under overload. A withdrawal adds to the other nodes' load,
 // so at most a third of the nodes withdraw on indirect evidence.
 //
@@ -100,19 +101,19 @@ type report struct {
 	Indirect     []Check            `json:"indirect,omitempty"`      // the faults that rest on indirect evidence only
 	Suspicion    Check              `json:"suspicion,omitempty"`     // the check that withdrew the node, if the evidence was indirect
 	Unreachable  []string           `json:"unreachable,omitempty"`   // members that answer gossip, but not this node's heartbeats
-	Confirms     map[string][]Check `json:"confirms,omitempty"`      // for each member, its faults that this node does not share
+	Confirms     map[string][]Check `json:"confirms,omitempty"`      // for each member, the member's faults that this node does not share
 	VIPs         []netip.Addr       `json:"vips"`                    // the VIPs that the node can serve, sorted
 	ProbeTargets []netip.Addr       `json:"probe_targets,omitempty"` // see UplinkStatus
 }
 
-// reports maps a member's name to its report. It covers the live members that are not on standby.
+// reports maps a member's name to its report. The map covers the live members that are not on standby.
 type reports map[string]report
 
-// decision maps each member that should take no traffic to the reasons. An empty list means that the member has no
+// decision maps each member that should take no traffic to the reasons why. An empty list means that the member has no
 // confirmed fault at present, but may stay withdrawn because of its Suspicion.
 type decision map[string][]Check
 
-// decide applies the rules. It is a function of the reports alone, so nodes with equal reports agree.
+// decide applies the rules. The result depends on the reports alone, so nodes with equal reports agree.
 func decide(all reports) decision {
 	out, severities := decision{}, map[string]severity{}
 	suspects := all.suspects()
@@ -153,12 +154,12 @@ func decide(all reports) decision {
 
 func (r report) isIndirect(c Check) bool { return c == tunnelCheck || slices.Contains(r.Indirect, c) }
 
-// maxSuspects returns how many members may be withdrawn on indirect evidence. That is a third of them, but at least
-// one.
+// maxSuspects returns how many members may be withdrawn on indirect evidence: a third of all members, but at least one.
 func (all reports) maxSuspects() int { return max(1, len(all)/3) }
 
-// suspects returns the members that may be withdrawn on indirect evidence. If there are too many, it prefers those with
-// more severe faults, and then those already withdrawn, so that members do not take turns at being withdrawn.
+// suspects returns the members that may be withdrawn on indirect evidence. If there are too many candidates, members
+// with more severe faults come first. Among equals, members that are already withdrawn come first, so that members do
+// not take turns at being withdrawn.
 func (all reports) suspects() []string {
 	ranks := map[string]severity{}
 	for name, r := range all {
@@ -183,8 +184,8 @@ func (all reports) suspects() []string {
 	return names[:min(len(names), all.maxSuspects())]
 }
 
-// isCommon reports whether most members have the indirect fault c. Its cause then lies outside the nodes, even if some
-// node is unaffected.
+// isCommon reports whether most members have the indirect fault c. If so, the cause of the fault lies outside the
+// nodes, even if some node is unaffected.
 func (all reports) isCommon(c Check) bool {
 	count := 0
 	for _, r := range all {
@@ -211,7 +212,7 @@ func (all reports) confirmed(name string) (faults []Check) {
 	return slices.Compact(faults)
 }
 
-// causes returns the confirmed faults of a member, except the indirect ones that most members have.
+// causes returns the confirmed faults of a member, except for indirect faults that most members share.
 func (all reports) causes(name string) []Check {
 	return slices.DeleteFunc(all.confirmed(name), func(c Check) bool { return all[name].isIndirect(c) && all.isCommon(c) })
 }
@@ -240,8 +241,8 @@ func toleratedSeverity(sorted []severity) severity {
 type tunnel struct{ from, to string }
 
 // isolated returns a small set of members whose removal leaves only working tunnels. The set is a greedy vertex cover
-// of the broken tunnels. If it would contain more than half of the members, the cause must be the network or overload,
-// and isolated returns nil.
+// of the broken tunnels. If the set would contain more than half of the members, the cause must be the network or
+// overload, and isolated returns nil.
 func (all reports) isolated() (names []string) {
 	var broken []tunnel
 	for from, r := range all {
@@ -262,8 +263,8 @@ func (all reports) isolated() (names []string) {
 	return names
 }
 
-// mostBroken returns the member with the most broken tunnels. In a tie it prefers a receiver to a sender, and a
-// withdrawn member to one in service, so that the choice does not alternate.
+// mostBroken returns the member with the most broken tunnels. In a tie, a receiver is preferred to a sender, and a
+// withdrawn member to a member in service, so that the choice does not alternate.
 func (all reports) mostBroken(broken []tunnel) string {
 	ends, incoming := map[string]int{}, map[string]int{}
 	for _, t := range broken {

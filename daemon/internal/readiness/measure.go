@@ -48,8 +48,8 @@ type measurer struct {
 	next         int               // index of the pool whose routes are looked up next
 }
 
-// measure runs the checks and replaces the results. A node without VIPs attracts no traffic that others could serve
-// instead, so it runs only configCheck.
+// measure runs the checks and replaces the results. A node without VIPs attracts no traffic that other nodes could
+// serve instead, so such a node runs only configCheck.
 func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.results, m.probeTargets, m.repeatSoon = map[Check]result{}, nil, false
 	if v.Current || v.Outdated != "" {
@@ -92,7 +92,7 @@ func (m *measurer) measure(v View, peers map[string]peer, now time.Time) {
 	m.measureNames(v, now)
 }
 
-// result converts the state of a link into the result of its check.
+// result converts the state of a link into the result of the link's check.
 func (r ProbeResult) result() result {
 	return result{failed: r.fault != "", indirect: r.silent, detail: r.fault, stale: r.stale, passed: r.passed, settle: linkSettle}
 }
@@ -136,8 +136,9 @@ func targetsOf(v View) UplinkTargets {
 	return t
 }
 
-// measurePools finds the pools that this node cannot reach. If the node's link to the backends fails, it still attracts
-// clients and answers them with errors, so it must notice early. A pool is lost in either of two cases:
+// measurePools finds the pools that this node cannot reach. A node whose link to the backends has failed still attracts
+// clients and answers them with errors, so the node must notice the failure early. A pool is lost in either of two
+// cases:
 //   - No backend has a route. This reveals a failed link at once.
 //   - Neither the health check nor real traffic reaches any backend.
 //
@@ -172,8 +173,8 @@ func (m *measurer) measurePools(v View, wanted map[Check]bool, lost map[string]t
 	m.routes, m.next = routes, (m.next+poolsAtOnce)%max(1, len(pools))
 }
 
-// measurePaths treats the paths from a service to its backends like a pool. One node alone can lose these paths, for
-// example if the backends' agents reject its tunnel packets.
+// measurePaths treats the paths from a service to its backends like a pool. A single node can lose these paths while
+// its peers keep them, for example if the backends' agents reject that node's tunnel packets.
 func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]time.Time) {
 	for _, s := range v.Config.Services {
 		p, paths := v.Config.Pool(s.Pool), steering.PathPool(s.Name)
@@ -194,7 +195,8 @@ func (m *measurer) measurePaths(v View, wanted map[Check]bool, lost map[string]t
 // settleOf returns result.settle for a check.
 func settleOf(c *config.Check) time.Duration { return c.Interval + c.Timeout + time.Second }
 
-// routable reports whether any backend has a route, trying up to backendsPerPool evenly spaced ones.
+// routable reports whether any backend has a route. It tries up to backendsPerPool backends, evenly spaced in the
+// pool's list.
 func (m *measurer) routable(p *config.Pool) bool {
 	for i := 0; i < len(p.Backends); i += (len(p.Backends) + backendsPerPool - 1) / backendsPerPool {
 		at, err := netip.ParseAddrPort(p.Backends[i].Address)

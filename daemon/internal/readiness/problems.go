@@ -49,7 +49,7 @@ func (t *tracker) problems(all reports, out decision, s State) (problems []api.P
 	return problems
 }
 
-// explain returns the first cause of a withdrawal, and its fix.
+// explain describes the first cause of a withdrawal, and how to fix that cause.
 func (all reports) explain(name string, causes []Check) (text, do string) {
 	detail := all[name].Faults[causes[0]]
 	if causes[0].severity() == lostLink {

@@ -17,9 +17,9 @@ const (
 	maxHoldDown   = 80 * time.Second
 	forgetFlaps   = 10 * time.Minute // time in service after which the hold-down resets to firstHoldDown
 
-	// In a trial, a withdrawn node takes a little traffic to test whether it works again. It starts with 1/256 of its
-	// weight. While no client arrives, the share is multiplied by trialGrowth every trialStep, so that a quiet site
-	// reaches a verdict after about as many connections as a busy one.
+	// In a trial, a withdrawn node takes a little traffic to test whether it works again. The node starts with a share
+	// of 1/256 of its weight. While no client arrives, the share is multiplied by trialGrowth every trialStep, so that
+	// a quiet site reaches a verdict after about as many connections as a busy site.
 	trialStep, trialGrowth = 4 * time.Second, 4
 	trialFailures          = 2
 
@@ -33,13 +33,13 @@ const (
 // State is the readiness decision for this node. It is immutable.
 type State struct {
 	Withdrawn bool
-	// Excluded is set if the node is withdrawn because the other members have formed an epoch without it.
+	// Excluded is set if the node is withdrawn because the other members have formed an epoch without this node.
 	Excluded bool
-	// Trial is the share of its weight with which a withdrawn node tests whether it works again, in units of
-	// 1/steering.TrialScale.
+	// Trial is the share of its full weight that a withdrawn node takes while testing whether it works again. The unit
+	// is 1/steering.TrialScale.
 	Trial int
-	// Unlinked is set if a peer can reach the clients and this node cannot. It is set even if the node stays in service
-	// because too many nodes have the same fault.
+	// Unlinked is set if a peer can reach the clients and this node cannot. Unlinked is set even if the node stays in
+	// service because too many nodes have the same fault.
 	Unlinked bool
 	// Kept lists the VIPs that a withdrawn node still announces, because no node in service is sure to announce them.
 	Kept []netip.Addr
@@ -62,10 +62,10 @@ type input struct {
 // peer is another member.
 type peer struct {
 	report       report
-	weighted     bool // it owns rows in the current epoch
-	unresponsive bool // it serves, but does not answer gossip
-	supervised   bool // its heartbeats show that its supervisor runs
-	down         bool // it does not reply to the heartbeats of this node
+	weighted     bool // the member owns rows in the current epoch
+	unresponsive bool // the member serves, but does not answer gossip
+	supervised   bool // the member's heartbeats show that its supervisor runs
+	down         bool // the member does not reply to this node's heartbeats
 }
 
 // result is the state of a check on this node.
@@ -74,16 +74,17 @@ type result struct {
 	indirect bool   // a failure means only that something did not reply
 	doubtful bool   // not failed, but doing too badly to confirm a peer's fault
 	detail   string // what a failed check has found
-	// stale is when the last failed probe started. The fault may have ended since then. It is zero if the
-	// result is current.
+	// stale is when the last failed probe started, or zero if the result is current. The fault may have ended since
+	// that probe.
 	stale  time.Time
 	passed time.Time // when the last measurement started, if it passed
-	// settle is the most that another node may lag behind this node in noticing the end of a fault that both had.
+	// settle applies when a fault that this node shared with another node ends. It is the longest time by which the
+	// other node may notice the end later than this node.
 	settle time.Duration
 
 	// The remaining fields apply only to checks that need client traffic.
 	succeeded  time.Time // when an attempt last succeeded
-	unanswered int       // recent attempts since then, not counting those that may still succeed
+	unanswered int       // recent attempts since that success, except attempts that may still succeed
 }
 
 // peerFault is a fault that a member has reported.
@@ -92,7 +93,7 @@ type peerFault struct {
 	check  Check
 }
 
-// tracker turns the inputs of a node into its report and state. It has no clock and no I/O.
+// tracker turns a node's inputs into the node's report and state. A tracker has no clock and no I/O.
 type tracker struct {
 	self    string
 	started time.Time
@@ -115,8 +116,8 @@ type tracker struct {
 	causes                 map[Check]bool // causes of withdrawals since holdDown was last reset; at most maxFaults
 }
 
-// newTracker returns a tracker. withdrawn is the previous process's state. It is kept for the hold-down time, which
-// gives the new process time to measure.
+// newTracker returns a tracker. The argument withdrawn says whether the previous process was withdrawn. Such a
+// withdrawal continues for the hold-down time, so that the new process has time to measure.
 func newTracker(self string, withdrawn bool, now time.Time) *tracker {
 	return &tracker{self: self, started: now, withdrawn: withdrawn, lastCause: now, holdDown: firstHoldDown, causes: map[Check]bool{}}
 }
@@ -151,10 +152,10 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 			serving = append(serving, name)
 		}
 	}
-	// A node withdraws only while another node in service owns rows. It returns at once if it is the last one left, or
-	// if too many nodes are under suspicion.
+	// This node withdraws only while some peer is in service and owns rows. If no such peer is left, or if too many
+	// nodes are under suspicion, this node goes back into service at once.
 	switch {
-	case serving != nil && in.excluded: // no peer could confirm an exclusion, so none is needed
+	case serving != nil && in.excluded: // no peer could confirm an exclusion, so this case needs no confirmation
 		t.withdraw(configCheck, false, now)
 	case serving == nil, t.suspicion != "" && out[t.self] == nil:
 		t.restore(now)
@@ -185,8 +186,8 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 }
 
 // outlasts reports whether some cause was still present after a peer confirmed it. During a short outage of a pool,
-// this node may be the only one that probed the pool. Its peers then find the pool working, and so confirm a fault that
-// has already ended. again lists the causes that need a new probe before the question can be answered.
+// this node may be the only one that probed the pool. The peers probe later, find the pool working, and so confirm a
+// fault that has already ended. The result again lists the causes that need a new probe before outlasts can decide.
 func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool, again []Check) {
 	confirmed := map[Check]time.Time{}
 	for _, c := range causes {
@@ -201,7 +202,7 @@ func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool,
 	return lasts, again
 }
 
-// withdraw takes the node out of service, or records the new cause if it is already withdrawn.
+// withdraw takes the node out of service, or records the new cause if the node is already withdrawn.
 func (t *tracker) withdraw(cause Check, indirect bool, now time.Time) {
 	t.lastCause, t.suspicion, t.trial = now, "", 0
 	if indirect {
@@ -229,11 +230,11 @@ func (t *tracker) restore(now time.Time) {
 }
 
 // advanceTrial runs the trial of a node whose fault only client traffic can reveal. The node withdrew because no
-// attempt succeeded, so a single success returns it to service. The node also returns if its share reaches the full
-// weight without any client arriving.
+// attempt succeeded, so a single success puts the node back into service. The node also goes back into service if its
+// share reaches the full weight without any client arriving.
 //
-// The trial fails after trialFailures failures. It also fails if a single failure expires from the traffic history and
-// no success has followed it.
+// The trial fails after trialFailures failed attempts. The trial also fails if a single failed attempt expires from the
+// traffic history with no success since.
 func (t *tracker) advanceTrial(r result, now time.Time) {
 	switch {
 	case t.trial == 0 && r.unanswered > 0: // earlier failures must not count against the trial
@@ -256,9 +257,9 @@ func (t *tracker) advanceTrial(r result, now time.Time) {
 	}
 }
 
-// faults returns the failing checks. If there are more than maxFaults it keeps the newest, because old ones may belong
-// to pools that are dead for all nodes. A withdrawn node gets no traffic to evaluate, so it keeps reporting the traffic
-// fault for which it withdrew.
+// faults returns the failing checks. If there are more than maxFaults, only the newest are kept, because old faults may
+// belong to pools that are dead for all nodes. A withdrawn node gets no traffic to evaluate, so it keeps reporting the
+// traffic fault for which it withdrew.
 func (t *tracker) faults(in input, now time.Time) map[Check]string {
 	failing, failed := map[Check]time.Time{}, map[Check]time.Time{}
 	for c, r := range in.results {
@@ -345,7 +346,8 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 }
 
 // keepsConnections reports whether this node must keep its new connections because some member in service cannot take
-// them. Either the tunnel to that member is broken, or both nodes have lost a link, perhaps on different networks.
+// them. That is the case if the tunnel to that member is broken, or if both nodes have lost a link, perhaps on
+// different networks.
 func keepsConnections(own report, in input, serving, unreachable []string) bool {
 	_, unlinked := own.Faults[linkCheck]
 	return slices.ContainsFunc(serving, func(name string) bool {
@@ -355,8 +357,8 @@ func keepsConnections(own report, in input, serving, unreachable []string) bool 
 }
 
 // lackedBy returns this node's VIPs that none of the named peers can serve. A peer without a report is assumed to serve
-// all VIPs. An unresponsive peer serves none, because routers drop the routes of a stopped supervisor. To an excluded
-// node all peers look unresponsive, so it relies on their heartbeats instead.
+// all VIPs. An unresponsive peer serves no VIP, because routers drop the routes of a stopped supervisor. All peers look
+// unresponsive to an excluded node, so an excluded node relies on their heartbeats instead.
 func lackedBy(in input, names []string) (vips []netip.Addr) {
 	for _, vip := range in.vips {
 		served := slices.ContainsFunc(names, func(name string) bool {

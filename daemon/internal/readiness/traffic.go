@@ -20,7 +20,8 @@ import (
 // has the same symptom: SYNs arrive, and no handshake completes. Likewise, any fault between a worker and a pool makes
 // the worker's connections fail.
 //
-// A SYN flood has that symptom too, if no real client connects. These rules keep a flood from withdrawing a node:
+// A SYN flood also produces SYNs without handshakes, if no real client connects. These rules keep a flood from
+// withdrawing a node:
 //   - The secret hash spreads a flood over all nodes, so a peer confirms the fault only if most of its own SYNs
 //     complete.
 //   - A flood with only a few flows may miss that peer, so a fault requires several flows.
@@ -32,13 +33,13 @@ const (
 	stallMemory   = 10 * time.Second // how long an attempt counts
 	stallAfter    = 2 * time.Second  // how long after the first SYN a missing handshake counts as a fault
 	faultFlows    = 8
-	faultConnects = 3 // lower than faultFlows, since no attacker can make these fail
+	faultConnects = 3 // lower than faultFlows, since no attacker can make backend connections fail
 	manyConnects  = 8 // with this many failures, wait only measureEvery instead of stallAfter
 	// successMemory is how long one success of real traffic outweighs a pool's failed health checks.
 	successMemory = 3 * time.Second
-	// The status reports a problem with only problemFlows flows, fewer than faultFlows, if their clients retransmit
-	// their SYNs. Scanners do not retransmit. These flows are remembered for passMemory, because a quiet site may not
-	// see three clients within stallMemory.
+	// The status already reports a problem at problemFlows flows, which is fewer than faultFlows, if the clients
+	// retransmit their SYNs. Retransmissions indicate real clients, because scanners do not retransmit. These flows are
+	// remembered for passMemory, because a quiet site may not see three clients within stallMemory.
 	problemFlows, synsPerFlow = 3, 2
 
 	// A check passes after this many handshakes, provided that they make up passShare of the SYNs and come from enough
@@ -70,8 +71,8 @@ type Counts struct {
 // PoolCounts counts the attempts that reached a backend, whatever it replied, and those that failed to connect.
 type PoolCounts struct{ Reached, Unconnected uint64 }
 
-// Traffic compares the attempts of real clients with their successes. A node without a cluster uses it
-// in place of a Controller. All methods may be called concurrently.
+// Traffic compares the attempts of real clients with their successes. A node without a cluster uses a Traffic in place
+// of a Controller. All methods may be called concurrently.
 type Traffic struct {
 	take           func(pending bool) Counts
 	changed        func()
@@ -97,8 +98,9 @@ type trafficResults struct {
 	stalled []string // sorted
 }
 
-// NewTraffic returns a Traffic. take must return the counts since its previous call. If its argument pending is false,
-// it may omit handshakes as long as no SYN arrives. changed is called after each change of State.
+// NewTraffic returns a Traffic. The function take must return the counts since its previous call. When called with
+// pending set to false, take may omit handshakes as long as no SYN arrives. The function changed is called after each
+// change of State.
 func NewTraffic(take func(pending bool) Counts, changed func()) *Traffic {
 	t := &Traffic{
 		take: take, changed: changed, hurries: make(chan struct{}, 1), hurriedReading: make(chan struct{}, 1),
@@ -204,13 +206,15 @@ func (t *Traffic) lastHandshake() (last time.Time) {
 	return last
 }
 
-// judgeHandshakes evaluates a listener. Only SYNs that arrived after succeeded count against it.
+// judgeHandshakes evaluates a listener. Only SYNs that arrived after the time given in succeeded count against the
+// listener.
 func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 	failing := all.after(succeeded).after(now.Add(-stallMemory))
 	r := failing.judge(bits.OnesCount64(failing.sum().Flows) >= faultFlows, stallAfter, now)
 	overdue := failing[:len(failing)-len(failing.after(now.Add(-measureEvery)))]
 	r.succeeded, r.unanswered = succeeded, bits.OnesCount64(overdue.sum().Flows)
-	// Without SYNs, the clients are on this host, or the node has no XDP program.
+	// Handshakes without counted SYNs do not pass the check, because their clients are on this host or the node has no
+	// XDP program.
 	if sum, began := all.lastSuccesses(passHandshakes); sum.SYNs >= passHandshakes/2 && mostlySucceed(sum) && isSpread(sum) {
 		r.passed = began
 	}
@@ -234,8 +238,8 @@ func (all intervals) judgePool(now time.Time) result {
 	return r
 }
 
-// judge evaluates intervals that contain no success. The check fails if enough is set and the first interval ended at
-// least wait ago.
+// judge evaluates intervals that contain no success. The check fails if enough is true and the duration wait has passed
+// since the first interval ended.
 func (all intervals) judge(enough bool, wait time.Duration, now time.Time) result {
 	r := result{settle: trafficSettle}
 	if enough && now.Sub(all[0].ended) >= wait {
@@ -275,8 +279,8 @@ func (all intervals) lastSuccess() time.Time {
 	return time.Time{}
 }
 
-// lastSuccesses sums the newest intervals until they contain n successes, and returns the sum and when they began. The
-// time is zero if there are fewer than n successes.
+// lastSuccesses adds up the newest intervals until they contain n successes. It returns the sum, and the time when the
+// oldest of those intervals began. The time is zero if there are fewer than n successes.
 func (all intervals) lastSuccesses(n uint64) (sum steering.Handshakes, began time.Time) {
 	for _, i := range slices.Backward(all) {
 		sum = sum.Plus(i.Handshakes)
@@ -292,7 +296,7 @@ func mostlySucceed(sum steering.Handshakes) bool {
 }
 
 // isSpread reports whether the handshakes come from mostly different flows. Each flow sets one of the 64 bits in Flows,
-// so it compares the number of set bits with the number expected if all flows differed.
+// so isSpread compares the number of set bits with the number expected if all flows differed.
 func isSpread(sum steering.Handshakes) bool {
 	expected := 64 * (1 - math.Pow(63.0/64, float64(max(sum.SYNs, sum.Completed))))
 	return float64(bits.OnesCount64(sum.Flows)) >= passShare*expected
@@ -305,8 +309,8 @@ func targetName(at netip.AddrPort) string {
 	return at.String()
 }
 
-// measure copies the latest results into results. It also adds an empty result for each wanted check that has no
-// traffic yet, so that traffic arriving after the peer's report can confirm it.
+// measure copies the latest results into the map results. It also adds an empty result for each wanted check that has
+// no traffic yet, so that traffic arriving after the peer's report can confirm the peer's fault.
 func (t *Traffic) measure(wanted map[Check]bool, results map[Check]result) {
 	for c := range wanted {
 		if c.needsTraffic() {

@@ -28,8 +28,8 @@ const maxVIPs = 8 // most VIPs per IP version whose routes are looked up
 // resolved is the mask of kernel neighbour states in which the neighbour has replied.
 const resolved = unix.NUD_REACHABLE | unix.NUD_STALE | unix.NUD_DELAY | unix.NUD_PROBE
 
-// Looking up a route to these addresses finds the way to the Internet. No packet is sent to them. They belong to a root
-// name server, so even a host with a full table and no default route has a route to them.
+// Looking up a route to these addresses finds the way to the Internet. No packet is sent to the addresses. They belong
+// to a root name server, so even a host with a full routing table and no default route has a route to them.
 var (
 	internet4 = netip.MustParseAddr("198.41.0.4")
 	internet6 = netip.MustParseAddr("2001:503:ba3e::2:30")
@@ -59,11 +59,11 @@ type UplinkStatus struct {
 	// paths breaks ProbeResult down by path. The names are the same on all nodes: lan0, lan1 and so on for the
 	// interfaces in UplinkTargets.announce, then gateway4, gateway6, routers and static.
 	paths map[string]ProbeResult
-	// routed has one entry per IP version. If a VIP of that version lacks a default route, the entry maps the first
-	// such VIP to false. Otherwise it maps one of the VIPs to true.
+	// routed has one entry per IP version. If any VIP of that version lacks a default route, the entry maps the first
+	// such VIP to false. Otherwise the entry maps one of the VIPs to true.
 	routed map[netip.Addr]bool
-	// probeTargets lists addresses that other nodes can probe in the networks of UplinkTargets.announce. They belong to
-	// this host and its neighbours.
+	// probeTargets lists addresses that other nodes can probe in the networks of UplinkTargets.announce. The addresses
+	// belong to this host and its neighbours.
 	probeTargets []netip.Addr
 	repeat       bool // a probe is overdue, so the next call should follow soon
 }
@@ -74,7 +74,7 @@ type Prober struct {
 	probes *probes
 	vrf    int // index of this process's VRF, or 0
 
-	adjacent map[netip.Addr]string // for each router, the interface on which it was last directly connected
+	adjacent map[netip.Addr]string // for each router, the interface on which the router was last directly connected
 
 	links  map[int]netlink.Link // cache of the links read since the last Probe
 	status UplinkStatus         // the result that the current Probe is building
@@ -97,7 +97,7 @@ func (p *Prober) Close() error {
 	return p.probes.close()
 }
 
-// Probe reads the replies to the last probes, sends the next ones, and returns the result. It does not wait. Call it
+// Probe reads the replies to the last probes, sends the next probes, and returns the result without waiting. Call Probe
 // about twice a second, and sooner if UplinkStatus.repeat is set. A neighbour counts as silent after 1.4 s and 12
 // unanswered probes.
 func (p *Prober) Probe(t UplinkTargets, now time.Time) UplinkStatus {
@@ -135,7 +135,7 @@ func (p *Prober) path(name string) func(passed time.Time, fault error) {
 // silenceError is a fault whose only evidence is unanswered probes.
 type silenceError struct {
 	error
-	probed time.Time // when the last of them was sent
+	probed time.Time // when the last unanswered probe was sent
 }
 
 func (r ProbeResult) with(passed time.Time, fault error) ProbeResult {
@@ -168,13 +168,13 @@ type hop struct {
 	address netip.Addr
 	direct  bool // the route has no gateway
 	local   bool
-	path    string // for a default route, its key in UplinkStatus.paths
+	path    string // for a default route, the route's key in UplinkStatus.paths
 }
 
 // route returns the hop of a connection that this process opens.
 func (p *Prober) route(to, from netip.Addr) (hop, error) { return p.routeIn(p.vrf, to, from) }
 
-// replyVRF returns the index of the VRF that routes replies to clients, which is the VRF in which their packets arrive.
+// replyVRF returns the index of the VRF that routes replies to clients. The clients' packets arrive in the same VRF.
 func (p *Prober) replyVRF(t UplinkTargets) int {
 	for _, name := range slices.Concat(t.announce, t.fastpath) {
 		link, err := p.kernel.LinkByName(name)
@@ -274,7 +274,7 @@ func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
 	}
 	g := p.probes.probe(h.link, h.address, func() ([]netip.Addr, []netip.Prefix) {
 		if slices.Contains(p.neighbours(h.link, unix.NUD_PERMANENT|unix.NUD_NOARP), h.address) {
-			return nil, nil // it may not reply to ARP at all
+			return nil, nil // the gateway may not reply to ARP at all
 		}
 		return []netip.Addr{h.address}, p.prefixes(h.link)
 	})
@@ -305,8 +305,9 @@ func (p *Prober) checkRouters(routers []netip.Addr, uplinks []string) (passed ti
 	return passed, fault
 }
 
-// checkRouter checks the path to a router. It remembers where the router was directly connected, because an interface
-// that is set down loses its routes, and the default route would then hide the failure.
+// checkRouter checks the path to a router, and remembers the interface on which the router was directly connected. That
+// memory is needed because an interface that is set down loses its routes, and the default route would then hide the
+// failure.
 func (p *Prober) checkRouter(a netip.Addr) (passed time.Time, fault error) {
 	h, err := p.route(a, netip.Addr{})
 	switch {
@@ -346,8 +347,8 @@ func (p *Prober) linkNamed(name string) (link netlink.Link, fault error) {
 	return link, nil
 }
 
-// checkLAN checks an interface on which VIPs are announced. If there is no gateway on it, a reply from any host shows
-// that it works.
+// checkLAN checks an interface on which VIPs are announced. If the interface has no gateway, a reply from any host
+// shows that the interface works.
 func (p *Prober) checkLAN(name string, gateways []hop, probeTargets []netip.Addr) (passed time.Time, fault error) {
 	link, fault := p.linkNamed(name)
 	if link == nil {
@@ -390,8 +391,8 @@ func (p *Prober) checkStatic(interfaces []string, gateways []hop) (passed time.T
 	return p.probes.now, nil
 }
 
-// hasLink reports whether l is up and has a carrier. It avoids the operational state, which the kernel delays by up to
-// a second.
+// hasLink reports whether l is up and has a carrier. hasLink ignores the operational state, because the kernel updates
+// that state up to a second late.
 func hasLink(l netlink.Link) bool {
 	const up = unix.IFF_UP | unix.IFF_LOWER_UP
 	return l.Attrs().RawFlags&up == up

@@ -19,12 +19,13 @@ const (
 	silentProbes = 12                     // consecutive unanswered probes, over at least silentAfter, that mean silence
 	lostAfter    = 400 * time.Millisecond // after this long without a reply, probes are repeated quickly
 
-	// An interface that receives this many unicast packets per second works, whatever happens to the probes.
+	// An interface counts as working if it receives this many unicast packets per second, whatever happens to the
+	// probes.
 	workingRate = 100
 
-	// If doubtProbes consecutive probes were needed to get a reply, there was a short outage. For the next doubtFor,
-	// the check then does not count as passed. Another node may have lost more probes in the same outage, and this node
-	// must not confirm that node's fault before that node has measured again.
+	// If doubtProbes consecutive probes were needed to get a reply, there was a short outage, and the check does not
+	// count as passed until doubtFor has elapsed. The reason is that a peer may have lost more probes in the same
+	// outage. This node must not confirm the peer's fault before the peer has measured again.
 	doubtFor, doubtProbes = time.Second, 3
 
 	slowAfter = 10 * time.Second // after this much silence, probe only every slowEvery, since probes are broadcasts
@@ -42,9 +43,9 @@ const (
 
 var broadcast = [6]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// probes sends ARP requests and neighbour solicitations. Replies queue in the sockets until the next measurement, so
-// none is missed if the process is not scheduled for a while. It does not use the kernel's neighbour table, because a
-// failed entry there would stop real traffic.
+// probes sends ARP requests and neighbour solicitations. Replies queue in the sockets until the next measurement, so no
+// reply is missed if the process is not scheduled for a while. The probes bypass the kernel's neighbour table, because
+// a failed entry there would stop real traffic.
 type probes struct {
 	arp, icmp int // socket descriptors, or -1 if unavailable
 	groups    map[groupKey]*group
@@ -59,7 +60,7 @@ type probedHost struct {
 	address netip.Addr
 }
 
-// groupKey identifies a group. It names a gateway or, if the address is zero, stands for any host on the link.
+// groupKey identifies a group. The key names a gateway or, if the address is zero, stands for any host on the link.
 type groupKey probedHost
 
 // group is a set of hosts of which at least one must reply.
@@ -68,13 +69,13 @@ type group struct {
 	failed time.Time // when the last probe that is known to be unanswered was sent
 	silent bool
 
-	probeTarget netip.Addr // the host that replied last; only it gets the next probe
+	probeTarget netip.Addr // the host that replied last, and the only host to get the next probe
 	mac         [6]byte
 	hosts       []netip.Addr // the hosts to which the last probes went
 	own         []netip.Prefix
 
 	unanswered  int       // consecutive unanswered probes
-	first, last time.Time // when the first and the last of them were sent
+	first, last time.Time // when the first and the last unanswered probe were sent
 	resumed     time.Time // when a reply last ended an outage; see doubtFor
 	received    uint64    // unicast packets that the interface had received at countedAt
 	countedAt   time.Time
@@ -95,7 +96,7 @@ func openProbes() *probes {
 			&unix.SockFprog{Len: uint16(len(onlyReplies)), Filter: &onlyReplies[0]})
 	})
 	p.icmp = openSocket(unix.AF_INET6, unix.SOCK_RAW, unix.IPPROTO_ICMPV6, func(fd int) error {
-		// ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at its interfaces.
+		// ip-vrf(8) binds the socket to a VRF, but neighbour discovery arrives only at the VRF's member interfaces.
 		_ = unix.SetsockoptString(fd, unix.SOL_SOCKET, unix.SO_BINDTODEVICE, "") // needs only the capability that opened the socket
 		return errors.Join(netdev.PassICMPv6(fd, advertisement),
 			unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, 255)) // RFC 4861 section 7.1.1
@@ -125,7 +126,7 @@ func (p *probes) close() (err error) {
 	return err
 }
 
-// begin starts a measurement: it removes the groups that the last one did not use, and reads the replies.
+// begin starts a measurement. It removes the groups that the previous measurement did not use, and reads the replies.
 func (p *probes) begin(now time.Time) {
 	maps.DeleteFunc(p.groups, func(_ groupKey, g *group) bool { return !g.used.Equal(p.now) })
 	p.now, p.replies = now, map[probedHost][6]byte{}
@@ -150,8 +151,8 @@ func (p *probes) begin(now time.Time) {
 	}
 }
 
-// hostOn returns the key under which a reply is recorded. It keeps the link only for IPv6 link-local addresses, because
-// other replies may be reported on a lower device.
+// hostOn returns the key under which a reply is recorded. The key includes the link only for IPv6 link-local addresses,
+// because other replies may be reported on a lower device.
 func hostOn(link int, address netip.Addr) probedHost {
 	if address.Is4() || !address.IsLinkLocalUnicast() {
 		link = 0
@@ -159,8 +160,9 @@ func hostOn(link int, address netip.Addr) probedHost {
 	return probedHost{link, address}
 }
 
-// probe evaluates a group's last probes, and sends the next ones. It calls find only if no host has replied. find
-// returns the candidate hosts, preferred one first, and the link's own addresses. A group that cannot be probed passes.
+// probe evaluates a group's last probes, and sends the next probes. Only if no host has replied does it call find,
+// which returns the candidate hosts (the preferred host first) and the link's own addresses. A group that cannot be
+// probed passes.
 func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]netip.Addr, []netip.Prefix)) *group {
 	key := groupKey{link.Attrs().Index, gateway}
 	if p.groups[key] == nil {
@@ -197,8 +199,8 @@ func (p *probes) probe(link netlink.Link, gateway netip.Addr, find func() ([]net
 	return g
 }
 
-// count updates isBusy from the interface's packet counter. Some drivers refresh the counter only every 2 s, so an
-// unchanged counter leaves isBusy as it is for that long.
+// count updates isBusy from the interface's packet counter. Some drivers refresh the counter only every 2 s, so isBusy
+// keeps its value while the counter stands still for up to 2 s.
 func (g *group) count(received uint64, now time.Time) {
 	elapsed := now.Sub(g.countedAt)
 	if elapsed < lostAfter || received == g.received && elapsed < 2*time.Second {
@@ -248,7 +250,8 @@ func (g *group) sent(hosts []netip.Addr, now time.Time) {
 	g.hosts, g.last = hosts, now
 }
 
-// probeTargets returns addresses that other nodes can probe: one of this host per IP version, and the neighbour that replies.
+// probeTargets returns addresses that other nodes can probe: one address of this host per IP version, and the address
+// of the neighbour that replies.
 func (g *group) probeTargets() (all []netip.Addr) {
 	for _, is4 := range []bool{true, false} {
 		if i := slices.IndexFunc(g.own, func(n netip.Prefix) bool { return n.Addr().Is4() == is4 && n.Addr().IsGlobalUnicast() }); i >= 0 {
