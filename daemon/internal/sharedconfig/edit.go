@@ -34,7 +34,8 @@ type Request struct {
 	Command    string // includes all arguments; must be the same when the ID is repeated
 	Adopts     bool   // create the store if there is none
 	DryRun     bool   // does not commit, so needs neither a store nor a turn in the queue
-	// Outdated, if set, reports whether try is going to reject this head revision. The edit then skips the queue.
+	// Outdated, if set, reports whether the try function passed to Edit is going to reject this head revision. The edit
+	// then skips the queue.
 	Outdated func(Entry) bool
 }
 
@@ -54,7 +55,7 @@ type Result struct {
 type Attempt struct {
 	Head  Document         // the newest revision
 	Next  state.Revision   // the revision that Commit will create
-	Files *sharedfiles.Set // the files for Next; set them before calling Commit
+	Files *sharedfiles.Set // the files for Next; set this field before calling Commit
 
 	r       *Replica
 	view    view
@@ -64,9 +65,9 @@ type Attempt struct {
 	err     error  // the error from Commit or Lock
 }
 
-// Edit calls the function try with the newest revision, and calls it again if another edit commits first. try derives a
-// text from Head, and then calls Commit, Lock or neither. Edit ignores the error that try returns if Commit was called,
-// or if Lock has failed.
+// Edit calls the function try with the newest revision, and calls try again if another edit commits first. try derives
+// a text from Head, and then calls Commit, Lock or neither. If Commit was called or Lock has failed, Edit ignores the
+// error that try returns.
 func (r *Replica) Edit(ctx context.Context, q Request, try func(*Attempt) error) (Result, error) {
 	if err := r.checkQuorum(ctx); err != nil {
 		return Result{}, err
@@ -111,8 +112,8 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 	}
 }
 
-// prepare makes sure that there is a store for the edit, and creates one for an adoption. It rejects the edit while
-// some live node could acknowledge edits without this store.
+// prepare makes sure that there is a store for the edit, and creates a store if the edit is an adoption. prepare
+// rejects the edit while some live node could acknowledge edits without this store.
 func (r *Replica) prepare(ctx context.Context, q Request) error {
 	for _, p := range r.opts.Peers() {
 		if p.Alive && p.UsesOtherStore {
@@ -127,15 +128,15 @@ func (r *Replica) prepare(ctx context.Context, q Request) error {
 		return r.createForAdoption(ctx)
 	case !q.Adopts && !r.opts.Local().Revision.IsZero() && seesMajority(r.opts.Peers(), r.opts.Seeds) &&
 		within(ctx, 3*createAfter, r.hasStore):
-		return nil // Run has created it, on this node or another
+		return nil // Run has created the store, on this node or another
 	case !q.Adopts && r.opts.Local().Revision.IsZero():
 		return r.awaitStore(ctx)
 	}
 	return api.ErrNoStore
 }
 
-// awaitStore gives a newly installed node time to find its cluster's store, if there is one. If gossip has reached no
-// peer by then, the objects in the node's own file apply.
+// awaitStore gives a newly installed node time to find its cluster's store, if the cluster has one. If gossip has
+// reached no peer by the end of the wait, the objects in the node's own file apply.
 func (r *Replica) awaitStore(ctx context.Context) error {
 	var met, shared bool
 	known := func() bool {
@@ -161,7 +162,7 @@ func (r *Replica) hasStore() bool {
 	return !errors.Is(err, api.ErrNoStore)
 }
 
-// within polls met, and reports whether it became true before limit passed or ctx ended.
+// within polls met, and reports whether met returned true before limit passed or ctx ended.
 func within(ctx context.Context, limit time.Duration, met func() bool) bool {
 	for began := time.Now(); !met(); {
 		if time.Since(began) > limit || sleep(ctx, checkEvery) != nil {
@@ -187,7 +188,7 @@ func (r *Replica) createForAdoption(ctx context.Context) error {
 type editor struct {
 	r        *Replica
 	request  Request
-	repeats  bool // the caller chose the ID, so an earlier call may have used it
+	repeats  bool // the caller chose the ID, so an earlier call may have used the same ID
 	deadline time.Time
 
 	conflicted              bool
@@ -219,7 +220,7 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 		err = try(a)
 		switch {
 		case a.sent && a.err == nil:
-			e.ticket = "" // the commit has removed it
+			e.ticket = "" // the commit has removed the ticket
 			return Result{a.Next, true}, nil
 		case a.err == nil:
 			return Result{Revision: v.head.Revision}, err
@@ -298,7 +299,7 @@ func (e *editor) hasTurn(v view) bool {
 }
 
 // queue enters the queue if necessary, and waits briefly for this edit's turn. The deadline restarts for each edit that
-// is ahead.
+// is ahead of this one.
 func (e *editor) queue(ctx context.Context, v view) (err error) {
 	if !slices.Contains(v.queue, e.ticket) {
 		e.entered++
@@ -335,8 +336,8 @@ func (e *editor) leave(unreachable bool) {
 	e.session, e.ticket = nil, ""
 }
 
-// earlier checks whether the request was already committed, and returns that revision if so. It returns an error if the
-// edit must give up.
+// earlier checks whether the request was already committed, and if so returns the revision that the request created.
+// earlier returns an error if the edit must give up.
 func (e *editor) earlier(ctx context.Context, v view) (Result, error) {
 	if e.repeats || e.failures > 0 {
 		if done, err := e.committed(ctx, v); done.Committed || err != nil {
@@ -405,7 +406,7 @@ func revoke(c *clientv3.Client, lease clientv3.LeaseID) {
 	_, _ = c.Revoke(ctx, lease) // on failure, the lease expires anyway
 }
 
-// Commit stores text as the revision Next, and releases this node's lock. It completes even if ctx ends.
+// Commit stores text as the revision Next, and releases this node's lock. Commit completes even if ctx ends.
 func (a *Attempt) Commit(ctx context.Context, text []byte) error {
 	k, q := a.r.keys, a.request
 	a.sent = true

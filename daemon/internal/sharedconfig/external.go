@@ -64,7 +64,7 @@ func clientTLS(s *config.StoreSettings) (*tls.Config, error) {
 	return c, err
 }
 
-// Client implements Store. lbd does not recover an external store, so it has one incarnation.
+// Client implements Store. lbd does not recover an external store, so the incarnation is always 1.
 func (e *External) Client() (*clientv3.Client, uint64, error) { return e.client, 1, nil }
 
 // Create implements Store; the store exists already.

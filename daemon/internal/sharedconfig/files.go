@@ -20,7 +20,7 @@ const wrapEvery = time.Minute
 func (k keys) fileKey(id string) string { return string(k) + "filekey/" + id }
 func (k keys) files(id string) string   { return string(k) + "files/" + id + "/" }
 
-// Files returns the files of a revision. The error is ErrNotKept or sharedfiles.ErrKey if they are lost.
+// Files returns the files of a revision. If the files are lost, the error is ErrNotKept or sharedfiles.ErrKey.
 func (r *Replica) Files(ctx context.Context, e Entry) (*sharedfiles.Set, error) {
 	if own := r.opts.Local().Files; own.ID() == e.Files {
 		return own, nil
@@ -87,8 +87,8 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 	return prune, nil
 }
 
-// KeysChanged rewraps the file keys in the store, so that exactly the current cluster keys can decrypt the files. It
-// only logs a failure, because cluster keys may change while there is no quorum. Run catches up later.
+// KeysChanged rewraps the file keys in the store, so that exactly the current cluster keys can decrypt the files. A
+// failure is only logged, because cluster keys may change while there is no quorum. Run catches up later.
 func (r *Replica) KeysChanged(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTime)
 	defer cancel()
@@ -115,9 +115,9 @@ func (r *Replica) tendFileKeys(ctx context.Context, v view) {
 	}
 }
 
-// rewrap encrypts the file sets' keys with this node's secrets. If all is false, it rewraps a key only if some current
-// secret cannot decrypt it. The node already knows the key of the file set that it is running, so it can rewrap that
-// key without an old secret.
+// rewrap encrypts the file sets' keys with this node's secrets. If all is false, a key is rewrapped only if some
+// current secret cannot decrypt it. The node already knows the key of its running file set, so that key can be
+// rewrapped without an old secret.
 func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	to, found, err := r.get(ctx, clientv3.OpGet(r.keys.fileKey(""), clientv3.WithPrefix()))
 	if err != nil {
@@ -127,7 +127,7 @@ func (r *Replica) rewrap(ctx context.Context, all bool) error {
 	var puts []clientv3.Op
 	for _, kv := range found[0] {
 		name := string(kv.Key)
-		key, _ := sharedfiles.Unwrap(kv.Value, secrets) // if this fails, another node may be able to
+		key, _ := sharedfiles.Unwrap(kv.Value, secrets) // if this fails, another node may still be able to unwrap the key
 		if own != nil && name == r.keys.fileKey(own.ID()) {
 			key = own.Key()
 		}

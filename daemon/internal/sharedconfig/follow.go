@@ -23,8 +23,8 @@ const (
 	compareEvery = 10 * time.Second       // polls in case the watch's connection is dead; also renews the lock
 	retryEvery   = 500 * time.Millisecond // retry delay after a store error
 	gatherFor    = 200 * time.Millisecond // longest delay before applying a revision when more edits are queued
-	rebuildFirst = time.Second            // first retry delay for a revision that cannot be applied; it doubles
-	rebuildMost  = 5 * time.Second        // maximum of that delay, unless four times the last attempt is longer
+	rebuildFirst = time.Second            // first retry delay for a revision that cannot be applied; doubles with each retry
+	rebuildMost  = 5 * time.Second        // longest retry delay, or four times the duration of the last attempt if that is more
 	createAfter  = 5 * time.Second        // how long gossip must show no store before this node creates one
 
 	maxDriftBytes = 600
@@ -79,8 +79,8 @@ func (r *Replica) Wake() {
 	}
 }
 
-// runWatch wakes Run when the head changes, and when the watch starts or ends. While more edits are queued, it delays
-// the wake-up by up to gatherFor, so that the node applies and reports several revisions at once.
+// runWatch wakes Run when the head changes, and when the watch starts or ends. While more edits are queued, the wake-up
+// is delayed by up to gatherFor, so that the node applies and reports several revisions at once.
 func (r *Replica) runWatch(ctx context.Context, c *clientv3.Client) {
 	var gathering atomic.Bool
 	wake := func() {
@@ -148,7 +148,7 @@ func (f *follower) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if own.Revision.Unrelated(v.head.Revision) { // either may be the only copy of a configuration, so the operator must decide
+	if own.Revision.Unrelated(v.head.Revision) { // either revision may be the only copy of a configuration, so the operator must decide
 		f.drift = &api.Drift{SharedGeneration: v.head.Generation, Text: ErrUnrelated.Error()}
 		f.rejected, f.retryAt = Entry{}, time.Now().Add(compareEvery)
 		return f.report(ctx, v)
@@ -189,7 +189,7 @@ func (f *follower) apply(ctx context.Context, head Document) {
 	}
 }
 
-// tendLock renews the lock of this node during its trial, and releases it afterwards.
+// tendLock renews this node's lock while the node has a trial, and releases the lock afterwards.
 func (f *follower) tendLock(ctx context.Context, v view) {
 	if v.lock == nil || v.lock.Node != f.opts.Node {
 		return
@@ -211,8 +211,8 @@ func (f *follower) tendLock(ctx context.Context, v view) {
 	}
 }
 
-// offer writes this node's shared configuration to a store that lacks it, such as a new store or one restored from a
-// backup. The revision keeps its name, so that numbers never go backwards.
+// offer writes this node's shared configuration to a store that lacks it, such as a new store or a store restored from
+// a backup. The revision keeps its name, so that revision numbers never go backwards.
 func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	if own.Trial {
 		return errors.New("the store lacks the configuration of this node, which has an unconfirmed change")
@@ -234,8 +234,8 @@ func (f *follower) offer(ctx context.Context, v view, own Local) error {
 	return nil
 }
 
-// create starts a store for a shared configuration that has none, for example after a standalone node has been joined
-// by others.
+// create starts a store for a shared configuration that has no store yet, for example after other nodes have joined a
+// standalone node.
 func (f *follower) create(ctx context.Context, own Local) error {
 	switch {
 	case f.Alone() || !creates(f.opts.Node, own, f.opts.Peers(), f.opts.Seeds):
@@ -255,8 +255,8 @@ func (f *follower) create(ctx context.Context, own Local) error {
 	return nil
 }
 
-// creates reports whether this node is the one to create the store. That is the node with the newest shared
-// configuration, and the lowest name breaks a tie.
+// creates reports whether this node should create the store. The node with the newest shared configuration does so, and
+// the lowest name breaks a tie.
 func creates(self string, own Local, peers []Peer, seeds int) bool {
 	return !own.Revision.IsZero() && seesMajority(peers, seeds) && !slices.ContainsFunc(peers, func(p Peer) bool {
 		order := p.Runs.Compare(own.Revision)
@@ -264,8 +264,8 @@ func creates(self string, own Local, peers []Peer, seeds int) bool {
 	})
 }
 
-// seesMajority reports whether most nodes are alive. Creating a store requires this, so that both sides of a partition
-// cannot each create one.
+// seesMajority reports whether most nodes are alive. Creating a store requires such a majority, so that at most one
+// side of a partition can create a store.
 func seesMajority(peers []Peer, seeds int) bool {
 	alive := 1
 	for _, p := range peers {

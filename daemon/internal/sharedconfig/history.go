@@ -7,7 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Head returns the newest revision. It includes every edit that was acknowledged before the call.
+// Head returns the newest revision, which includes every edit that was acknowledged before the call.
 func (r *Replica) Head(ctx context.Context) (Document, error) {
 	if err := r.checkQuorum(ctx); err != nil {
 		return Document{}, err

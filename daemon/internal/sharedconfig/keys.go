@@ -63,7 +63,7 @@ func ticketsOf(queue []*mvccpb.KeyValue) (all []string) {
 // headValue is the value stored under the head key.
 type headValue struct {
 	Entry
-	More bool `json:"more,omitempty"` // more edits were queued when this one was committed
+	More bool `json:"more,omitempty"` // more edits were queued when this revision was committed
 }
 
 // Bounds of the store.
@@ -71,7 +71,7 @@ const (
 	pieceBytes  = 512 << 10 // etcd rejects requests beyond 1.5 MiB by default
 	keptEntries = 1000
 	keptTexts   = 50
-	keptBytes   = 64 << 20 // total for compressed texts; if they are large, fewer than keptTexts are kept
+	keptBytes   = 64 << 20 // total for compressed texts; with large texts, fewer than keptTexts are kept
 	maxDeparted = 32       // reports from former nodes that are tolerated before a cleanup
 	maxText     = 256 << 20
 
@@ -98,7 +98,7 @@ type view struct {
 	report           []byte           // this node's Report, as stored
 }
 
-// nextOrigin returns the Origin for the next revision. That is the head's origin, or a new random one for the first
+// nextOrigin returns the Origin for the next revision: the head's origin, or a new random origin for the first
 // revision.
 func (v view) nextOrigin() string { return cmp.Or(v.head.Origin, rand.Text()[:12]) }
 
@@ -151,8 +151,8 @@ func (r *Replica) addText(ctx context.Context, v *view) (err error) {
 	return err
 }
 
-// get reads key ranges linearizably. It retries, because a member may briefly lack a leader and the Store may replace
-// its client.
+// get reads key ranges linearizably. It retries, because an etcd member may briefly lack a leader and the Store may
+// switch to a new client.
 func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection, found [][]*mvccpb.KeyValue, err error) {
 	// An attempt that hangs is retried on another connection. Together the attempts last longer than an election on a
 	// busy host.
@@ -178,8 +178,8 @@ func (r *Replica) get(ctx context.Context, ranges ...clientv3.Op) (to connection
 	return to, nil, noQuorum(err)
 }
 
-// checkQuorum fails quickly if the store is known to lack a quorum. It still sends one request to be sure, because the
-// last check of the quorum may be a few seconds old.
+// checkQuorum fails quickly if the store is known to lack a quorum. Even then, checkQuorum sends one request to be
+// sure, because the last check of the quorum may be a few seconds old.
 func (r *Replica) checkQuorum(ctx context.Context) error {
 	if !r.quorumLost() {
 		return nil
@@ -290,7 +290,7 @@ var errConflict = errors.New("another edit came first")
 
 // write makes d the newest revision, unless the head or the lock has changed since v. A large text is written in
 // pieces, and only the last request changes the head. That request also carries the last piece, so most configurations
-// need only one.
+// need only one request.
 func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfiles.Set, more ...clientv3.Op) error {
 	oldFiles, err := r.writeFiles(ctx, v, files)
 	if err != nil {
@@ -328,8 +328,8 @@ func (r *Replica) swap(ctx context.Context, v view, ops ...clientv3.Op) error {
 	return err
 }
 
-// prune returns the deletions that limit the store's size when e becomes the head. They also remove the pieces of edits
-// that lost the race against e, and any higher-numbered revisions from an earlier incarnation of the store.
+// prune returns the deletions that limit the store's size when e becomes the head. The deletions also cover the pieces
+// of edits that lost the race against e, and any higher-numbered revisions from an earlier incarnation of the store.
 func (k keys) prune(e Entry, packedBytes int) []clientv3.Op {
 	n := e.Generation.Counter
 	between := func(from, to string) clientv3.Op { return clientv3.OpDelete(from, clientv3.WithRange(to)) }

@@ -13,8 +13,8 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 )
 
-// Report is the result of a node's last comparison with the store. It is kept in the store, because gossip would send
-// each report to every node.
+// Report is the result of a node's last comparison with the store. Reports are kept in the store, because gossip would
+// send each report to every node.
 type Report struct {
 	Incarnation uint64         `json:"incarnation"` // the store's incarnation
 	Seen        state.Revision `json:"seen"`        // the head revision that the node saw
@@ -26,7 +26,7 @@ type Report struct {
 	written int64 // etcd's ModRevision of the report
 }
 
-// report writes this node's Report to the store, if it has changed.
+// report writes this node's Report to the store, if the Report has changed.
 func (f *follower) report(ctx context.Context, v view) error {
 	own := f.opts.Local()
 	r := Report{Incarnation: v.incarnation, Seen: v.head.Revision, Runs: own.Revision, Independent: !own.Follows(v.head.Revision)}
@@ -81,7 +81,8 @@ func (r *Replica) markRemoved(ctx context.Context, key string) error {
 	return err
 }
 
-// Reports returns all nodes' reports, by name. They are read from a single member, so they may be slightly out of date.
+// Reports returns all nodes' reports, by node name. The reports are read from a single etcd member, so they may be
+// slightly out of date.
 func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	c, _, err := r.opts.Store.Client()
 	if err != nil {
@@ -105,8 +106,8 @@ func (r *Replica) Reports(ctx context.Context) (map[string]Report, error) {
 	return all, nil
 }
 
-// unheard returns the name of a live node that may have a newer shared configuration than the head, or "". That is
-// possible only before the first edit in a new store.
+// unheard returns the name of a live node that may have a newer shared configuration than the head, or "". Such a node
+// can exist only before the first edit in a new store.
 func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 	if v.head.Exists() && !v.head.Offered && v.head.Incarnation >= v.incarnation {
 		return "", nil
@@ -126,7 +127,7 @@ func (r *Replica) unheard(ctx context.Context, v view) (string, error) {
 }
 
 // Await waits until every live node has reported a result for the revision, or until ctx ends, and returns the results.
-// It omits this node if it has applied the revision.
+// This node is left out of the results if it has applied the revision.
 func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.NodeResult {
 	var all []api.NodeResult
 	reports := map[string]Report{}
@@ -146,7 +147,8 @@ func (r *Replica) Await(ctx context.Context, revision state.Revision) []api.Node
 	return slices.DeleteFunc(all, func(v api.NodeResult) bool { return v.Node == r.opts.Node && v.State == api.EditApplied })
 }
 
-// watchReports adds the reports that arrive within pollEvery to reports. It returns true as soon as complete does.
+// watchReports waits for up to pollEvery, and adds each arriving report to the map reports. It returns true as soon as
+// the function complete returns true.
 func (r *Replica) watchReports(ctx context.Context, reports map[string]Report, complete func() bool) bool {
 	c, _, err := r.opts.Store.Client()
 	if err != nil {
@@ -168,8 +170,8 @@ func (r *Replica) verdicts(reports map[string]Report, revision state.Revision) (
 	return all
 }
 
-// forgetDeparted deletes the reports of nodes that gossip no longer lists, once there are maxDeparted of them. A node
-// that returns writes its report again.
+// forgetDeparted deletes the reports of nodes that gossip no longer lists, once there are maxDeparted such reports. A
+// node that rejoins writes its report again.
 func (r *Replica) forgetDeparted(ctx context.Context, reports map[string]Report) {
 	departed := maps.Clone(reports)
 	delete(departed, r.opts.Node)

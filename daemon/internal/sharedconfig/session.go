@@ -20,8 +20,8 @@ const (
 	maxLeft     = 1000                   // most removed tickets remembered; an edit further back relies on polling
 )
 
-// A session watches the queue and the reports on behalf of this node's edits, and holds the lease for their tickets. It
-// ends soon after the last edit, because a permanent watch would send each report to every node.
+// A session watches the queue and the reports on behalf of this node's edits, and holds the lease for those edits'
+// tickets. The session ends soon after the last edit, because a permanent watch would send each report to every node.
 //
 // The queue exists only for fairness, so that a slow node is not overtaken forever. Correctness comes from the
 // compare-and-swap on the head. The mutex in etcd's concurrency package is unsuitable, because it ignores the context
@@ -42,7 +42,7 @@ type session struct {
 	idle    *time.Timer
 	changed chan struct{} // closed after an event
 	reports map[string]Report
-	left    map[string]bool // tickets that have left the queue since this node last entered it
+	left    map[string]bool // tickets that have left the queue since this node last entered the queue
 }
 
 // join returns the session for a client, and starts one if necessary. The caller must call leave.
@@ -99,8 +99,8 @@ func (s *session) receive(events []*clientv3.Event) {
 	s.changed = make(chan struct{})
 }
 
-// await waits until met returns true, for at most pollEvery or until ctx ends, and reports whether it did. It calls met
-// with s.mu held.
+// await waits until met returns true, for at most pollEvery or until ctx ends, and reports whether met returned true.
+// met is called with s.mu held.
 func (s *session) await(ctx context.Context, met func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, pollEvery)
 	defer cancel()
@@ -125,7 +125,8 @@ func (s *session) awaitTurn(ctx context.Context, queue []string, ticket string) 
 	s.await(ctx, func() bool { return !slices.ContainsFunc(ahead, func(t string) bool { return !s.left[t] }) })
 }
 
-// awaitReports adds arriving reports to all until complete returns true, for at most pollEvery.
+// awaitReports adds arriving reports to the map all until the function complete returns true. It waits for at most
+// pollEvery.
 func (s *session) awaitReports(ctx context.Context, all map[string]Report, complete func() bool) bool {
 	return s.await(ctx, func() bool {
 		for name, r := range s.reports {

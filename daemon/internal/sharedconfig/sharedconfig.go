@@ -1,9 +1,9 @@
 // Package sharedconfig lets operators edit one configuration for the whole cluster, on any node, without losing a
-// concurrent edit. It keeps this shared configuration of listeners, routes, pools and services in etcd.
+// concurrent edit. The package keeps this shared configuration of listeners, routes, pools and services in etcd.
 //
-// An edit reads the newest revision linearizably, and commits the next one only if no other edit came first. So
-// the revisions form one sequence, and each contains all edits before it. Every node watches the newest revision,
-// applies it, and reports the result in the store. No request of a client depends on this package.
+// An edit reads the newest revision linearizably, and commits the next revision only if no other edit came first. So
+// the revisions form one sequence, and each revision contains all earlier edits. Every node watches the newest
+// revision, applies it, and reports the result in the store. No client request depends on this package.
 //
 // All methods of Replica may be called concurrently. Start at Replica.Edit, then read Replica.Run; keys.go has the
 // layout of the store.
@@ -28,12 +28,12 @@ import (
 
 // Store is the etcd cluster that orders the edits.
 type Store interface {
-	// Client returns a client and the incarnation of the store, without waiting for a quorum. The caller does not
-	// close it, and calls Client again after Changed. The error is api.ErrNoStore if no node has a store.
+	// Client returns a client and the incarnation of the store, without waiting for a quorum. The caller must not close
+	// the client, and calls Client again after Changed. The error is api.ErrNoStore if no node has a store.
 	Client() (c *clientv3.Client, incarnation uint64, err error)
-	// Create starts the store with this node as its first voter. It fails if a peer has a store.
+	// Create starts the store, with this node as the first voter. Create fails if a peer has a store.
 	Create(ctx context.Context) error
-	// Changed signals a change of Client or of the quorum. The Replica must be its only reader.
+	// Changed signals a change of Client or of the quorum. Only the Replica may read from the channel.
 	Changed() <-chan struct{}
 	Status() api.StoreStatus // does not block
 }
@@ -46,7 +46,7 @@ type Entry struct {
 	Action  string    `json:"action"`
 	Bytes   int       `json:"bytes"`
 	Sum     string    `json:"sum"`               // digest of the compressed text
-	Files   string    `json:"files,omitempty"`   // ID of its sharedfiles.Set; empty if it has no files
+	Files   string    `json:"files,omitempty"`   // ID of the revision's sharedfiles.Set; empty if there are no files
 	Offered bool      `json:"offered,omitempty"` // copied from a node's disk, rather than created by an edit
 }
 
@@ -56,7 +56,7 @@ type Document struct {
 	Text []byte
 }
 
-// Exists reports whether d is a real revision. There is none before the first adoption.
+// Exists reports whether d is a real revision. No revision exists before the first adoption.
 func (d Document) Exists() bool { return !d.Generation.IsZero() }
 
 // Local is the configuration that this node runs.
@@ -65,8 +65,8 @@ type Local struct {
 	Text     []byte
 	Files    *sharedfiles.Set
 	Trial    bool // Text is an unconfirmed change on top of Revision
-	// Independent is set if the node's own file defines objects. They stay in use until the cluster makes an adoption
-	// with a revision number above Released.
+	// Independent is set if the node's own file defines objects. Those objects stay in use until the cluster makes an
+	// adoption with a revision number above Released.
 	Independent bool
 	Released    uint64
 }
@@ -74,7 +74,7 @@ type Local struct {
 // Follows reports whether the node should apply r, rather than keep the objects in its own file.
 func (l Local) Follows(r state.Revision) bool { return !l.Independent || r.Adoption > l.Released }
 
-// ContinuesIn reports whether d is the node's own revision, or a later one that it would apply.
+// ContinuesIn reports whether d is the node's own revision, or a later revision that the node would apply.
 func (l Local) ContinuesIn(d Document) bool {
 	return d.Exists() && l.Follows(d.Revision) && !d.Unrelated(l.Revision) && d.Compare(l.Revision) >= 0
 }
@@ -92,10 +92,10 @@ func (l Local) Needs(d Document) bool {
 type Peer struct {
 	Name           string
 	Alive          bool
-	Starting       bool           // it has not published the fields below yet
-	Holds          bool           // its objects come from a shared configuration
-	UsesOtherStore bool           // it uses an external store while this node uses the embedded one, or vice versa
-	Runs           state.Revision // zero while it is connected to the store
+	Starting       bool           // the peer has not published the fields below yet
+	Holds          bool           // the peer's objects come from a shared configuration
+	UsesOtherStore bool           // the peer's store is external and this node's is embedded, or vice versa
+	Runs           state.Revision // zero while the peer is connected to the store
 }
 
 // Options connect a Replica to its node.
@@ -105,7 +105,7 @@ type Options struct {
 	Seeds         int                                   // number of other nodes in cluster.join
 	Local         func() Local                          // does not block
 	Peers         func() []Peer                         // excludes nodes that have left; does not block
-	Apply         func(context.Context, Document) error // switches the node to a revision, if it still needs it
+	Apply         func(context.Context, Document) error // switches the node to a revision, if the node still needs that revision
 	Changed       func()                                // called after State changes; does not block
 	Secrets       func() [][]byte                       // keys that protect the files; several during a cluster key rotation
 	Log           *slog.Logger
@@ -150,14 +150,14 @@ func (r *Replica) State() State {
 	return r.state
 }
 
-// Alone reports whether the node is a cluster of one that has never had a store. It orders its edits by itself, and Run
-// creates the store when a second node joins.
+// Alone reports whether the node is a cluster of one that has never had a store. Such a node orders its edits by
+// itself, and Run creates the store when a second node joins.
 func (r *Replica) Alone() bool {
 	return r.opts.Seeds == 0 && len(r.opts.Peers()) == 0 && !r.hasStore() && r.opts.Local().Revision.Generation.IsZero()
 }
 
-// Status returns the state of the store. For an external store it fills in the quorum itself, because only the Replica
-// sends requests there.
+// Status returns the state of the store. For an external store, the Replica fills in the quorum, because only the
+// Replica sends requests to that store.
 func (r *Replica) Status() api.StoreStatus {
 	status := r.opts.Store.Status()
 	if s := r.State(); status.External {
@@ -166,7 +166,8 @@ func (r *Replica) Status() api.StoreStatus {
 			status.Error = s.Err.Error()
 		}
 	} else if at := r.reached.Load(); at != nil && !status.Probed.IsZero() && at.After(status.Probed) {
-		// A read has succeeded since; a failing probe takes seconds, so it may be stale.
+		// A read has succeeded since the last quorum probe. A failing probe takes seconds, so the probe's result may be
+		// stale.
 		status.Quorum, status.Lost, status.Error = true, false, ""
 	}
 	return status
@@ -189,7 +190,7 @@ var (
 
 // UnknownError reports that the store did not respond to a commit, which may still take effect.
 type UnknownError struct {
-	Request string // the request ID; repeating the edit with it is safe
+	Request string // the request ID; repeating the edit with this ID is safe
 	Err     error
 }
 
@@ -209,7 +210,7 @@ func (e *LockedError) Error() string {
 		e.By, e.Node, e.Until.UTC().Format(time.RFC3339))
 }
 
-// sleep waits for d, or returns ctx's error if that ends first.
+// sleep waits for d, or returns ctx's error if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
