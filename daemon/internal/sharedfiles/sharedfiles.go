@@ -1,5 +1,5 @@
-// Package sharedfiles lets the certificates, lists and pages of a cluster travel with its configuration, without
-// giving their private keys to those who can read the store or a snapshot of it.
+// Package sharedfiles lets a cluster's certificates, lists and pages travel with the configuration, without revealing
+// private keys to anyone who can read the store or a snapshot of the store.
 //
 // A Set is compressed and encrypted once, with its own random key. The store holds that key only in wrapped form,
 // encrypted with each cluster key. Rotating a cluster key therefore rewrites just 60 bytes per set and key.
@@ -38,14 +38,14 @@ var (
 	ErrKey      = errors.New("the files are encrypted with a different cluster key")
 )
 
-// Set holds the files of one or more revisions. It is immutable, and nil is the empty set.
+// Set holds the files of one or more revisions. A Set is immutable, and nil is the empty set.
 type Set struct {
 	files map[string]api.File
 	data  []byte // the key, then the encrypted files
 	id    string
 }
 
-// New encrypts files. The caller must not change them afterwards.
+// New encrypts files. The caller must not change the files afterwards.
 func New(files map[string]api.File) (*Set, error) {
 	total := 0
 	for name, f := range files {
@@ -67,7 +67,7 @@ func New(files map[string]api.File) (*Set, error) {
 	return newSet(files, aead(key).Seal(key, nil, packed.Bytes(), nil)), nil
 }
 
-// Open is the inverse of Set.Bytes. It detects every changed or missing byte.
+// Open is the inverse of Set.Bytes. Open detects every changed or missing byte.
 func Open(data []byte) (*Set, error) {
 	if len(data) < keyBytes {
 		return nil, errors.New("decrypt the files: their key is missing")
@@ -108,7 +108,7 @@ func (s *Set) Files() map[string]api.File {
 	return s.files
 }
 
-// Bytes returns Key followed by Sealed, so it is as secret as the files.
+// Bytes returns Key followed by Sealed, so the result is as secret as the files.
 func (s *Set) Bytes() []byte {
 	if s == nil {
 		return nil
