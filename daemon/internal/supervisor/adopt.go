@@ -38,8 +38,8 @@ func (sv *Supervisor) adopt(ctx context.Context) error {
 	return sv.adoptWorkers(ctx, all)
 }
 
-// adoptWorkers takes over the given workers. Any of them may exit in the meantime. That is safe, because each holds the
-// complete state, and if none is left there is nothing to adopt.
+// adoptWorkers takes over the given workers. Any worker may exit in the meantime. Such an exit is safe, because each
+// worker holds the complete state, and if no worker is left there is nothing to adopt.
 func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error {
 	reapStrays(all)
 	current := currentSet(all)
@@ -52,7 +52,7 @@ func (sv *Supervisor) adoptWorkers(ctx context.Context, all []foundWorker) error
 	sv.restoreStats(all)
 	for _, w := range all {
 		sv.lastSet = max(sv.lastSet, w.hello.Set)
-		go sv.runWatch(w.worker) // ends with the process that it watches, not with the supervisor
+		go sv.runWatch(w.worker) // ends with the worker process, not with the supervisor
 	}
 	if len(current) == 0 {
 		sv.dropOthers(all, nil)
@@ -89,8 +89,8 @@ func (sv *Supervisor) forgetSet() {
 	sv.killSet(set)
 }
 
-// reapStrays reaps child processes other than the workers to adopt. They were started by the binary that ran in this
-// process before the exec. The caller must not have started any process yet.
+// reapStrays reaps child processes other than the workers to adopt. These strays were started by the binary that ran in
+// this process before the exec. The caller must not have started any process yet.
 func reapStrays(all []foundWorker) {
 	tasks, _ := filepath.Glob("/proc/self/task/*/children")
 	for _, path := range tasks {
@@ -126,7 +126,7 @@ func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 				out = append(out, w)
 			case errors.Is(err, errGone):
 				removeSocket(path)
-			default: // it may be serving, and a second worker beside it would conflict
+			default: // the worker may be serving, and a second worker beside it would conflict
 				errs = append(errs, fmt.Errorf("take over the worker at %s: %w", path, err))
 			}
 		})
@@ -139,7 +139,7 @@ func (sv *Supervisor) find(ctx context.Context) ([]foundWorker, error) {
 }
 
 // A worker may be starting or exiting, so the supervisor retries the connection for a while. A slow reply does not
-// count as a failure, because a busy machine delays it.
+// count as a failure, because a busy machine delays replies.
 const (
 	reachTries   = 30
 	reachTick    = 100 * time.Millisecond
@@ -149,10 +149,10 @@ const (
 // errGone means that the worker behind a control socket has exited.
 var errGone = errors.New("the worker has exited")
 
-// reach connects to a worker and opens its pidfd. If that fails, it kills the worker and returns errGone. An unusable
-// worker must not prevent the supervisor from starting, and it cannot just be ignored, because a refused connection
-// does not prove that it has exited. The exception is a worker of an unsupported version: it keeps running, and reach
-// returns errForeign.
+// reach connects to a worker and opens its pidfd. If either step fails, reach kills the worker and returns errGone,
+// because an unusable worker must not prevent the supervisor from starting. Ignoring the worker would not do, because a
+// refused connection does not prove that the worker has exited. The exception is a worker of an unsupported version,
+// which keeps running while reach returns errForeign.
 func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, err error) {
 	bounded, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
@@ -211,8 +211,8 @@ func (sv *Supervisor) reachOnce(ctx context.Context, path string) (foundWorker, 
 	return foundWorker{w, h}, nil
 }
 
-// killUnusable kills a worker that cannot be adopted, if it is still running. Otherwise its listening sockets would
-// prevent their addresses from being bound again.
+// killUnusable kills a worker that cannot be adopted, if the worker is still running. If it stayed, its listening
+// sockets would prevent their addresses from being bound again.
 func (sv *Supervisor) killUnusable(path string, why error) error {
 	pid, err := kill(path)
 	if pid != 0 {
@@ -224,8 +224,8 @@ func (sv *Supervisor) killUnusable(path string, why error) error {
 	return errGone
 }
 
-// KillAll kills the workers that a dead supervisor left in its run directory, and returns
-// their number. The caller holds the directory's lock.
+// KillAll kills the workers that a dead supervisor left in the run directory, and returns how many it killed. The
+// caller holds the directory's lock.
 func KillAll(runDir string) (killed int, err error) {
 	paths, err := filepath.Glob(filepath.Join(runDir, controlSockets))
 	errs := []error{err}
@@ -243,7 +243,7 @@ func KillAll(runDir string) (killed int, err error) {
 	return killed, errors.Join(errs...)
 }
 
-// kill kills the worker behind a control socket, and returns its pid, or 0 if there was none.
+// kill kills the worker behind a control socket, and returns the worker's pid, or 0 if there was no worker.
 func kill(path string) (pid int, err error) {
 	pid, isWorker, err := processOf(path)
 	if pid == 0 {
@@ -269,9 +269,9 @@ func kill(path string) (pid int, err error) {
 	return pid, nil
 }
 
-// processOf returns the pid of the worker behind a control socket, or 0. isWorker checks that the pid has not been
-// reused by a later process. It prefers the start time in the worker's record. Only without that does it rely on the
-// socket and the command line, both of which a worker can tamper with.
+// processOf returns the pid of the worker behind a control socket, or 0. The returned function isWorker checks that the
+// pid has not been reused by a later process, preferably by the start time in the worker's record. Only if no start
+// time is recorded does isWorker rely on the socket and the command line, both of which a worker can tamper with.
 func processOf(path string) (pid int, isWorker func() bool, err error) {
 	r, err := recordOf(path)
 	if err != nil {
@@ -305,8 +305,9 @@ func exitsWithin(pidfd int, timeout time.Duration) bool {
 	}
 }
 
-// identify opens a pidfd for the process that serves the socket, whose pid the kernel reports. It then pings the worker
-// once more. The reply proves that the pidfd does not refer to a later process with the same pid.
+// identify asks the kernel for the pid of the process that serves the socket, and opens a pidfd for that process.
+// identify then pings the worker once more. The reply proves that the pidfd does not refer to a later process with the
+// same pid.
 func (sv *Supervisor) identify(ctx context.Context, w *worker, c *control.Conn, h control.HelloReply) error {
 	cred, err := control.PeerProcess(c.Unix)
 	if err != nil {
@@ -341,8 +342,8 @@ func runsAs(peer *unix.Ucred) bool {
 	return unix.Stat("/proc/"+strconv.Itoa(int(peer.Pid)), &st) != nil || st.Uid == peer.Uid // without root, hidepid may hide the worker
 }
 
-// currentSet returns the workers of the newest worker set that has accepted connections. This excludes the new set of
-// an interrupted upgrade, which never accepted any.
+// currentSet returns the workers of the newest worker set that has accepted connections. The new set of an interrupted
+// upgrade does not qualify, because that set never accepted a connection.
 func currentSet(all []foundWorker) []foundWorker {
 	newest := -1
 	for _, w := range all {
@@ -355,7 +356,7 @@ func currentSet(all []foundWorker) []foundWorker {
 	})
 }
 
-// dropOthers ends the workers that are not in current. Those that have served are drained, and the rest are killed. A
+// dropOthers ends the workers that are not in current. It drains the workers that have served, and kills the rest. A
 // worker that is already draining keeps its deadline, whatever the configuration says now.
 func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 	var leaving []*worker
@@ -384,8 +385,8 @@ func (sv *Supervisor) dropOthers(all, current []foundWorker) {
 	}
 }
 
-// listDraining adds workers to sv.draining, where they stay until they exit. It skips those that have already exited,
-// because handleExit would never remove them.
+// listDraining adds workers to sv.draining, where they stay until they exit. Workers that have already exited are
+// skipped, because handleExit would never remove them.
 func (sv *Supervisor) listDraining(leaving []*worker) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -427,8 +428,8 @@ func (sv *Supervisor) restoreSet(ctx context.Context, current []foundWorker) err
 	return nil
 }
 
-// synchronize brings all adopted workers to the same sockets and configuration, and
-// restarts missing ones. If u is nil, each keeps its configuration until the next Apply.
+// synchronize gives all adopted workers the same sockets and configuration, and restarts missing workers. If u is nil,
+// each worker keeps its configuration until the next Apply.
 func (sv *Supervisor) synchronize(ctx context.Context, current []foundWorker, u *Update) {
 	for _, w := range current {
 		m, generation, lacksSockets := w.worker, w.hello.Generation, w.hello.Held < len(sv.groups)*sv.slots

@@ -21,7 +21,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Apply switches all workers to the update, or none of them. It binds the sockets, has every worker build the
+// Apply switches either all workers to the update, or none. Apply binds the sockets, has every worker build the
 // configuration, calls Persist, and then has every worker switch. The first Apply starts the workers. An error leaves
 // the running configuration unchanged.
 func (sv *Supervisor) Apply(ctx context.Context, u Update) error {
@@ -124,7 +124,7 @@ func (sv *Supervisor) applyFirst(ctx context.Context, u Update) error {
 	return nil
 }
 
-// readyTimeout bounds the time from the start of a worker until it has built u.
+// readyTimeout returns how long a new worker may take to start and to build u.
 func (sv *Supervisor) readyTimeout(u *Update) time.Duration {
 	return sv.options.ReadyTimeout + sv.launchSettings().StartTime + u.buildTime()
 }
@@ -256,7 +256,7 @@ func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*
 }
 
 // killDissenters kills the adopted workers that reject this supervisor's first configuration although another worker
-// has built it. If they stayed, lbd could not start. It reports whether it killed any.
+// has built it. If the dissenters stayed, lbd could not start. The result is true if any worker was killed.
 func (sv *Supervisor) killDissenters(workers []*worker, built []bool) bool {
 	sv.mu.Lock()
 	first := sv.update == sv.adopted
@@ -286,8 +286,8 @@ func (sv *Supervisor) prepare(ctx context.Context, w *worker, u Update) error {
 	return err
 }
 
-// restartSet starts a worker with u when the set has no running worker left. The current configuration may be why they
-// died, and only a worker can test the new one.
+// restartSet starts a worker with u when the set has no running worker left. The current configuration may be why the
+// workers died, and only a worker can test the new configuration.
 func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
 	sv.mu.Lock()
 	groups := append(slices.Clone(sv.groups), opened...)
@@ -335,11 +335,11 @@ func (sv *Supervisor) persist(opened []*listen.Group, u Update) error {
 	return nil
 }
 
-// abort tells the workers to discard what they have built, and closes the new sockets.
+// abort tells the workers to discard the configuration that they have built, and closes the new sockets.
 func (sv *Supervisor) abort(set *workerSet, opened []*listen.Group) {
 	names, _ := sockets(opened)
 	_ = each(sv.workers(set), func(w *worker) error {
-		_, _ = w.conn.Quick(sv.ctx, control.OpAbort, nil, nil, nil) // the next prepare discards it as well
+		_, _ = w.conn.Quick(sv.ctx, control.OpAbort, nil, nil, nil) // the next prepare also discards the configuration
 		if len(names) > 0 {
 			_ = closeSockets(sv.ctx, w.conn, names)
 		}
@@ -348,7 +348,8 @@ func (sv *Supervisor) abort(set *workerSet, opened []*listen.Group) {
 	closeGroups(opened)
 }
 
-// commitAll switches all workers to u. This cannot be undone, so a worker that fails to switch is retried or replaced.
+// commitAll switches all workers to u. The switch cannot be undone, so a worker that fails to switch is retried or
+// replaced.
 func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.Group) {
 	sv.recordConfig(&u)
 	sv.mu.Lock()
@@ -416,8 +417,8 @@ func (sv *Supervisor) takeUnused(c *config.Config) []*listen.Group {
 	return closed
 }
 
-// closeUnused closes the sockets in every process, because the kernel keeps a socket open until its last duplicate is
-// closed.
+// closeUnused closes the sockets in every process, because the kernel keeps a socket open until the last duplicate of
+// the socket is closed.
 func (sv *Supervisor) closeUnused(closed []*listen.Group) {
 	names, _ := sockets(closed)
 	if len(names) == 0 {
@@ -480,8 +481,8 @@ func binds(c *config.Config) []netip.AddrPort {
 	return out
 }
 
-// pack encodes the update for control messages, and computes its digest. If the files are unchanged, it reuses their
-// encoding from last, which may be nil.
+// pack encodes the update for control messages, and computes the update's digest. If the files are the same as in last,
+// pack reuses their encoding. last may be nil.
 func (u *Update) pack(last *Update) error {
 	u.packed = control.PackedConfig{Generation: u.Generation, File: u.File, Text: u.Document}
 	if last != nil && maps.EqualFunc(last.Files, u.Files, bytes.Equal) {

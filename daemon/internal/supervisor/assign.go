@@ -10,7 +10,7 @@ import (
 // readiness describes the event loops of one worker.
 type readiness struct {
 	ready bool   // configured and responsive
-	stuck []bool // for each thread, whether its event loop has stopped; nil if none has
+	stuck []bool // for each thread, whether its event loop has stopped; nil if all loops run
 }
 
 func (p readiness) serves(thread int) bool {
@@ -20,15 +20,15 @@ func (p readiness) serves(thread int) bool {
 // assignment is the result of assign.
 type assignment struct {
 	byWorker [][]control.SlotThread // for each worker in the set, the slots on which it accepts
-	live     []bool                 // for each slot, whether it takes new connections
+	live     []bool                 // for each slot, whether the slot takes new connections
 }
 
 // assign gives every slot a thread that accepts on it. Slot i belongs to thread i%threads of worker i/threads. For
 // example, with 4 threads per worker, slot 6 belongs to thread 2 of worker 1.
 //
-// If that thread is not serving, or the set is too small to have it, the thread with the fewest extra slots takes over.
-// Such a slot is not live: its queue is still served, but new connections go elsewhere. If no thread is serving at all,
-// every slot stays live and with its own thread, ready for the first thread that recovers.
+// If a slot's own thread is not serving, or the set is too small to have that thread, the thread with the fewest extra
+// slots takes over. Such a slot is not live: its queue is still served, but new connections go elsewhere. If no thread
+// is serving at all, every slot stays live and keeps its own thread, ready for the first thread that recovers.
 func assign(slots, threads int, set []readiness) assignment {
 	d := assignment{make([][]control.SlotThread, len(set)), make([]bool, slots)}
 	load := servingThreads(threads, set)

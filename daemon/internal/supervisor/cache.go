@@ -17,11 +17,11 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// All workers share the memory of the HTTP cache. The supervisor creates it, and each worker
-// inherits the descriptor. The next supervisor requests the descriptor from a running worker, so
-// the stored responses survive restarts and upgrades.
+// All workers share the memory of the HTTP cache. The supervisor creates that memory, and each worker inherits the
+// descriptor. The next supervisor requests the descriptor from a running worker, so the stored responses survive
+// restarts and upgrades.
 
-// setCache gives a new worker set the previous set's cache memory, or new memory if that does not fit the
+// setCache gives a new worker set the previous set's cache memory, or new memory if the old memory does not fit the
 // configuration.
 func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 	if c != nil {
@@ -43,7 +43,7 @@ func (sv *Supervisor) setCache(set *workerSet, c *config.Config) error {
 	return nil
 }
 
-// openDisks opens the cache's disks, and adds a status note about those that cannot be used.
+// openDisks opens the cache's disks, and adds a status note about any disks that cannot be used.
 func (sv *Supervisor) openDisks(c *config.Config) []proxy.CacheDisk {
 	disks, failed := proxy.CacheDisks(c)
 	var lines []string
@@ -64,8 +64,8 @@ func (sv *Supervisor) openDisks(c *config.Config) []proxy.CacheDisk {
 	return disks
 }
 
-// EmptyCache makes the next worker set start with new cache memory. Call it if that set's binary uses a different
-// memory layout.
+// EmptyCache makes the next worker set start with new cache memory. Call EmptyCache if that set's binary uses a
+// different memory layout.
 func (sv *Supervisor) EmptyCache() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -87,8 +87,8 @@ func (sv *Supervisor) noteFailingDisks(samples []stats.Sample) {
 	sv.note("failing disks", line)
 }
 
-// disksFile lists the disks that the workers use. A disk that the previous workers did not use has missed purges, so it
-// is emptied first.
+// disksFile lists the disks that the workers use. A disk that the previous workers did not use has missed purges, so
+// such a disk is emptied before use.
 const disksFile = "cache-disks"
 
 // listedDisks returns the paths in disksFile.
@@ -103,8 +103,8 @@ func (sv *Supervisor) listedDisks() (paths []string) {
 	return paths
 }
 
-// emptyUnusedDisks empties the disks that may have missed a purge. It returns the disks that the workers may use, even
-// if it also returns an error.
+// emptyUnusedDisks empties the disks that may have missed a purge, and returns the disks that the workers may use. That
+// list is valid even after an error.
 func (sv *Supervisor) emptyUnusedDisks(disks []proxy.CacheDisk) (usable []proxy.CacheDisk, failed error) {
 	if sv.options.DataDir == "" {
 		return disks, nil
@@ -144,8 +144,8 @@ func writeSynced(file, text string) error {
 // purgeTimeout is longer than the time for which the cache storage waits for readers and for a disk.
 const purgeTimeout = 10 * time.Second
 
-// PurgeCache removes stored responses. The workers share the cache, so a reply from one is enough. All of them still
-// get the request, because draining workers may use an older cache memory.
+// PurgeCache removes stored responses. The workers share the cache, so a reply from one worker is enough. All workers
+// still get the request, because draining workers may use an older cache memory.
 func (sv *Supervisor) PurgeCache(ctx context.Context, c api.CachePurge) error {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
@@ -178,7 +178,7 @@ func (sv *Supervisor) notePurge(recorded bool) error {
 	}
 	file := filepath.Join(sv.options.DataDir, unrecordedFile)
 	if recorded {
-		_ = os.Remove(file) // if it stays, the only cost is that the disks are emptied
+		_ = os.Remove(file) // if the file stays, the only cost is that the disks are emptied
 		return nil
 	}
 	if err := writeSynced(file, ""); err != nil {

@@ -7,9 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// startCatchUp handles a worker that failed to apply a change, because it was too slow or ran out of descriptors. A
-// serving worker keeps its connections, and the change is retried. A worker that is not serving yet is killed and
-// restarted.
+// startCatchUp handles a worker that was too slow to apply a change, or that ran out of descriptors. A serving worker
+// keeps its connections, and the change is retried. A worker that is not serving yet is killed and restarted.
 func (sv *Supervisor) startCatchUp(w *worker, err error) {
 	sv.mu.Lock()
 	serves := w.phase != starting
@@ -22,7 +21,7 @@ func (sv *Supervisor) startCatchUp(w *worker, err error) {
 	sv.run(func() { sv.runCatchUp(w) })
 }
 
-// runCatchUp retries the change until the worker has applied it. If that keeps failing, the worker is drained and
+// runCatchUp retries the change until the worker has applied it. If the retries keep failing, the worker is drained and
 // replaced.
 func (sv *Supervisor) runCatchUp(w *worker) {
 	for end := time.Now().Add(stuckTimeout); time.Now().Before(end); {
@@ -34,7 +33,7 @@ func (sv *Supervisor) runCatchUp(w *worker) {
 			return
 		}
 		if sv.isUnresponsive(w) {
-			continue // the watchdog's pings will either see it recover or kill it
+			continue // the watchdog will either see the worker recover or kill it
 		}
 		err := sv.catchUp(w)
 		if err == nil {

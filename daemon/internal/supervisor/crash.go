@@ -17,7 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// openStartLog opens an adopted worker's start log, or returns nil if it is unavailable.
+// openStartLog opens an adopted worker's start log, or returns nil if the log is unavailable.
 func (w *worker) openStartLog(ctx context.Context, fd int) *os.File {
 	f := w.openFile(ctx, fd, os.O_RDONLY, memoryName("lbd-worker-start"))
 	if f == nil {
@@ -30,7 +30,7 @@ func (w *worker) openStartLog(ctx context.Context, fd int) *os.File {
 	return f
 }
 
-// openFlightRecorder maps a worker's flight recorder into memory, or returns nil if it is unavailable.
+// openFlightRecorder maps a worker's flight recorder into memory, or returns nil if the recorder is unavailable.
 func (w *worker) openFlightRecorder(ctx context.Context, fd, threads int) []byte {
 	f := w.openFile(ctx, fd, os.O_RDONLY, memoryName("lbd-worker-flight"))
 	if f == nil {
@@ -77,8 +77,8 @@ const (
 	keptCrashes = 16
 )
 
-// writeCrashReport saves what is known about a worker that exited unexpectedly, and returns
-// a summary in one line. It needs no core file.
+// writeCrashReport saves what is known about a worker that exited unexpectedly, and returns a one-line summary. The
+// report needs no core file.
 func (sv *Supervisor) writeCrashReport(w *worker) string {
 	sv.mu.Lock()
 	recording := proxy.ReadRecorder(w.flight)
@@ -114,7 +114,7 @@ func (sv *Supervisor) crashReports() []string {
 	return all
 }
 
-// Crashes returns the reports of recent worker crashes, newest first, including those under earlier supervisors.
+// Crashes returns the reports of recent worker crashes, newest first, including crashes under earlier supervisors.
 func (sv *Supervisor) Crashes() []stats.Crash {
 	var out []stats.Crash
 	for _, path := range sv.crashReports() {

@@ -19,15 +19,15 @@ import (
 	"github.com/cirque-lb/lb/internal/quicid"
 )
 
-// HTTP/3 needs UDP sockets. Each worker thread has its own socket per address, and reads it until its last connection
-// has ended, even after an upgrade. The supervisor opens these sockets but keeps no copy. If a worker crashes, its
-// sockets therefore close and its packets reach other threads, which can tell the clients that their connections are
-// gone.
+// HTTP/3 needs UDP sockets. Each worker thread has its own socket per address, and reads that socket until the thread's
+// last connection has ended, even after an upgrade. The supervisor opens these sockets but keeps no copy. If a worker
+// crashes, its sockets therefore close and its packets reach other threads, which can tell the clients that the
+// connections are gone.
 
-// datagramBind is an address on which HTTP/3 is served. Only the runAssign goroutine uses it.
+// datagramBind is an address on which HTTP/3 is served. Only the runAssign goroutine uses a datagramBind.
 type datagramBind struct {
 	name     netip.AddrPort   // as configured
-	actual   netip.AddrPort   // with the assigned port if the configured one is 0
+	actual   netip.AddrPort   // if the configured port is 0, holds the port that was assigned
 	steering *reuseport.Group // if nil, the workers forward packets to each other
 	live     []uint16         // numbers of the sockets that accept new connections
 }
@@ -94,7 +94,7 @@ func (sv *Supervisor) assignDatagrams() {
 }
 
 // serveDatagrams opens a listener's sockets for the workers that lack them. It also replaces sockets that use an older
-// secret, because the fast path cannot decode their connection IDs.
+// secret, because the fast path cannot decode connection IDs made with that secret.
 func (sv *Supervisor) serveDatagrams(l *config.Listener, ready []*worker, ids proxy.ConnectionIDs) error {
 	b := sv.datagramBind(l.Bind)
 	var errs []error
@@ -162,7 +162,7 @@ func (sv *Supervisor) newDatagramBind(name, actual netip.AddrPort, descriptors [
 	return b
 }
 
-// openDatagrams opens one worker's sockets for an address, replacing any that it already has.
+// openDatagrams opens one worker's sockets for an address, replacing any sockets that the worker already has there.
 func (sv *Supervisor) openDatagrams(w *worker, b *datagramBind, listener string, ids proxy.ConnectionIDs) error {
 	r := control.DatagramRequest{
 		DatagramSockets: control.DatagramSockets{Bind: b.name, Listener: listener, Node: ids.Node}, Secret: ids.Secret,
@@ -199,7 +199,7 @@ func (w *worker) setDatagrams(s control.DatagramSockets) {
 	w.datagrams[s.Bind] = s
 }
 
-// openSocket adds a socket to the group. It gets no new connections until it is made live.
+// openSocket adds a socket to the group. The socket gets no new connections until it is made live.
 func (b *datagramBind) openSocket() (fd int, number uint16, err error) {
 	fd, err = listen.BindSocket(listen.Endpoint{Bind: b.actual, Datagrams: true}, true)
 	if errors.Is(err, unix.EAFNOSUPPORT) && b.actual.Addr() == netip.IPv6Unspecified() {
@@ -220,7 +220,8 @@ func (b *datagramBind) openSocket() (fd int, number uint16, err error) {
 	return fd, number, nil
 }
 
-// setLiveDatagrams directs new connections to the serving threads. If no thread is serving, it keeps the previous list.
+// setLiveDatagrams directs new connections to the serving threads. If no thread is serving, the previous list stays in
+// force.
 func (sv *Supervisor) setLiveDatagrams(b *datagramBind) error {
 	var live []uint16
 	sv.mu.Lock()

@@ -47,8 +47,8 @@ func (w *worker) openDisks(ctx context.Context) (disks []proxy.CacheDisk) {
 	return disks
 }
 
-// isMemory returns a check that a file is shared memory created by a supervisor. It compares the recorded ID or,
-// without a record, the owner and the name.
+// isMemory returns a function that checks whether a file is shared memory created by a supervisor. The function
+// compares the file's ID with the recorded ID. Without a record, it checks the file's owner and name.
 func (r workerRecord) isMemory(id fileID, name string) func(*os.File) bool {
 	if r.PID != 0 {
 		return id.identifies
@@ -64,8 +64,8 @@ func memoryName(name string) func(*os.File) bool {
 	}
 }
 
-// openFile reopens the file behind one of the worker's descriptors. It returns nil if the file is unavailable or accept
-// rejects it.
+// openFile reopens the file behind one of the worker's descriptors. The result is nil if the file is unavailable or the
+// function accept rejects the file.
 func (w *worker) openFile(ctx context.Context, fd, flag int, accept func(*os.File) bool) *os.File {
 	offered := w.requestDescriptor(ctx, fd)
 	if offered == nil {
@@ -79,7 +79,7 @@ func (w *worker) openFile(ctx context.Context, fd, flag int, accept func(*os.Fil
 	return f
 }
 
-// requestDescriptor returns a duplicate of one of the worker's descriptors, or nil if it is unavailable.
+// requestDescriptor returns a duplicate of one of the worker's descriptors, or nil if that descriptor is unavailable.
 func (w *worker) requestDescriptor(ctx context.Context, fd int) *os.File {
 	if fd <= 0 {
 		return nil
@@ -94,8 +94,8 @@ func (w *worker) requestDescriptor(ctx context.Context, fd int) *os.File {
 
 func ownPath(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(int(f.Fd())) }
 
-// fileID identifies a file, even after it is unlinked. A later file may reuse the inode, so the ID includes the owner
-// and the creation time. The zero value identifies no file.
+// fileID identifies a file, even after the file is unlinked. A later file may reuse the inode, so the ID includes the
+// owner and the creation time. The zero value identifies no file.
 type fileID struct {
 	Device  uint64 `json:"device"`
 	Inode   uint64 `json:"inode"`
@@ -105,7 +105,7 @@ type fileID struct {
 
 func (id fileID) identifies(f *os.File) bool { return id != fileID{} && id == idOf(f) }
 
-// idOf returns the ID of an open file, which may be nil.
+// idOf returns the ID of an open file. f may be nil.
 func idOf(f *os.File) fileID {
 	if f == nil {
 		return fileID{}

@@ -15,9 +15,9 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// When an operator drains a worker, it passes its slots and, where possible, its live connections to the other workers.
-// It then finishes the remaining connections and exits. Its position stays empty until the operator ends the drain or
-// an upgrade replaces the worker set. The drain survives a supervisor restart.
+// A worker that an operator drains passes its slots to the other workers, and where possible its live connections too.
+// The worker then finishes the remaining connections and exits. Its position stays empty until the operator ends the
+// drain or an upgrade replaces the worker set. The drain survives a supervisor restart.
 
 // Errors of DrainWorker.
 var (
@@ -31,8 +31,8 @@ type drainFile struct {
 	Places map[int]time.Time `json:"positions"` // maps each drained position to when its drain began
 }
 
-// DrainWorker starts or ends the drain of a worker of the current set. It returns when the
-// other workers accept in its place, and does not wait for the worker's exit.
+// DrainWorker starts or ends the drain of a worker in the current set. The call returns once the other workers accept
+// connections in the drained worker's place, and does not wait for that worker to exit.
 func (sv *Supervisor) DrainWorker(ctx context.Context, name string, drain bool) error {
 	if err := sv.beginChange(ctx); err != nil {
 		return err
@@ -94,7 +94,7 @@ func (sv *Supervisor) drainWorker(ctx context.Context, set *workerSet, index int
 	}
 	sv.mu.Unlock()
 	sv.noteDrains(set)
-	sv.assignNow(ctx) // the other workers must accept on its slots before it stops
+	sv.assignNow(ctx) // the other workers must accept on this worker's slots before this worker stops
 	sv.retire(leaving)
 	if w != nil {
 		sv.run(func() { sv.runDrained(w) })

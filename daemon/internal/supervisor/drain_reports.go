@@ -10,7 +10,7 @@ import (
 // maxDrained limits how many drain reports of exited workers are kept for the status.
 const maxDrained = 256
 
-// drainReports returns the drain reports of recently exited workers, followed by those of workers that are still
+// drainReports returns the drain reports of recently exited workers, followed by the reports of workers that are still
 // draining. The caller holds mu.
 func (sv *Supervisor) drainReports() []stats.WorkerDrain {
 	all := slices.Clone(sv.counters.drained)
@@ -38,7 +38,7 @@ func (w *worker) drainReport() (report stats.WorkerDrain, drains bool) {
 	return report, true
 }
 
-// retireDrain keeps the report of a worker that has exited, and adds it to the metrics. The caller holds mu.
+// retireDrain keeps the report of a worker that has exited, and adds the report to the metrics. The caller holds mu.
 func (c *nodeCounters) retireDrain(report stats.WorkerDrain) {
 	report.Exited = true
 	if h := report.Connections; h != nil {

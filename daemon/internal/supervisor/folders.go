@@ -14,8 +14,9 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// A worker's permissions to read folders are fixed when it starts. If a new configuration or a deploy introduces a
-// folder that the workers cannot read, the supervisor therefore replaces them, as in an upgrade to the same binary.
+// A worker's permissions to read folders are fixed when the worker starts. If a new configuration or a deploy
+// introduces a folder that the workers cannot read, the supervisor therefore replaces the workers, as in an upgrade to
+// the same binary.
 
 const (
 	surveyEvery = 2 * time.Second
@@ -39,8 +40,8 @@ func SurveyFolders(p *folders.Policy, user string) folders.Survey {
 }
 
 // admitFolders checks the folders in u, and makes sure that the workers can read those folders before u is applied.
-// Only a folder that u adds must be readable. An existing folder that has vanished must not prevent a start or a
-// certificate renewal.
+// Only the folders that u adds have to be readable, because an existing folder that has vanished must not prevent a
+// start or a certificate renewal.
 func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
 	u.folders = folders.NewPolicy(u.Config, u.File)
 	s := SurveyFolders(u.folders, u.Config.Workers.User)
@@ -123,8 +124,8 @@ func (sv *Supervisor) PathProblems() []api.Problem {
 		Do: "create its directory or correct the permissions, then send USR1 to lbd"})
 }
 
-// runFolders periodically surveys the folders, to notice deploys that move them. Close does not wait for it, because a
-// file system may hang.
+// runFolders periodically surveys the folders, to notice when a deploy moves a folder. Close does not wait for
+// runFolders, because a file system may hang.
 func (sv *Supervisor) runFolders() {
 	var renewed time.Time
 	for pause := surveyEvery; ; {
@@ -165,7 +166,7 @@ func (sv *Supervisor) followSurvey(u *Update, s folders.Survey, mayRenew bool) b
 		sv.useSurvey(s)
 	case mayRenew:
 		sv.useSurvey(s)
-		_ = sv.renewWorkers(sv.ctx) // a failure emits an event, and the next survey reports it as a problem
+		_ = sv.renewWorkers(sv.ctx) // a failure emits an event, and the next survey reports a problem
 		return true
 	default:
 		sv.useSurvey(s, api.Problem{Subject: "files", Text: "a folder has moved to a place that the running workers may not read",

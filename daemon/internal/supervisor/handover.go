@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// startHandover pairs each old worker with a new one, to which it then transfers its connections. If the pairing fails,
-// the old worker keeps its connections until they end.
+// startHandover pairs each old worker with a new worker, which then receives the old worker's connections. If the
+// pairing fails, the old worker keeps its connections until they end.
 func (sv *Supervisor) startHandover(old, fresh []*worker) {
 	if len(fresh) == 0 {
 		return
@@ -40,8 +40,9 @@ func (sv *Supervisor) repeatHandover() {
 	sv.startHandover(leaving, sv.workers(current))
 }
 
-// pairIfAlone pairs a draining worker again if it reports connections that have no receiver. The previous receiver may
-// have been too slow to reply, and these connections would otherwise be closed after drain.linger.
+// pairIfAlone pairs a draining worker again if the worker reports connections that have no receiver. The previous
+// receiver may have been too slow to reply. Without a new receiver, these connections would be closed after
+// drain.linger.
 func (sv *Supervisor) pairIfAlone(w *worker) {
 	sv.mu.Lock()
 	h, current := w.stats.Handover, sv.current

@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// SetHeartbeat makes all current and future workers write heartbeats into the shared array behind this descriptor,
-// which must stay open.
+// SetHeartbeat makes all current and future workers write heartbeats into the shared array behind the given descriptor.
+// The descriptor must stay open.
 func (sv *Supervisor) SetHeartbeat(array int) {
 	sv.mu.Lock()
 	sv.heartbeatFD = array
@@ -15,7 +15,7 @@ func (sv *Supervisor) SetHeartbeat(array int) {
 	_ = each(sv.connected(), func(w *worker) error { sv.sendHeartbeatArray(sv.ctx, w, w.conn); return nil })
 }
 
-// sendHeartbeatArray sends the array's descriptor to a worker. It does not retry after a failure.
+// sendHeartbeatArray sends the array's descriptor to a worker. A failure is not retried.
 func (sv *Supervisor) sendHeartbeatArray(ctx context.Context, w *worker, c *control.Conn) {
 	sv.mu.Lock()
 	array := sv.heartbeatFD

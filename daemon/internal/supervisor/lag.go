@@ -9,8 +9,8 @@ import (
 // A worker that gets too little CPU time still answers its pings, so it never counts as stuck, but all its clients wait.
 const (
 	lateAfter = 100 * time.Millisecond
-	// A worker starts to count as lagging when lagBegins of its last 16 pings were late. It stops counting as lagging
-	// when at most lagEnds of them were late.
+	// A worker starts to count as lagging when lagBegins of its last 16 pings were late. The worker stops counting as
+	// lagging when at most lagEnds of the 16 pings were late.
 	lagBegins, lagEnds = 10, 4
 )
 
@@ -20,8 +20,8 @@ type lag struct {
 	isLagging bool
 }
 
-// add records a ping, and reports whether isLagging has changed. A ping is late if the reply was slow, which shows that
-// the whole process is being delayed, or if any event loop is behind. loopAges is in ms.
+// add records a ping, and reports whether isLagging has changed. A ping is late if any event loop is behind, or if the
+// reply was slow. A slow reply shows that the whole process is being delayed. loopAges is in ms.
 func (l *lag) add(took time.Duration, loopAges []int64) (changed bool) {
 	l.late <<= 1
 	if took > lateAfter || len(loopAges) > 0 && slices.Max(loopAges) > lateAfter.Milliseconds() {

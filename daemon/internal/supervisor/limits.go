@@ -4,7 +4,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// setLimits gives a new worker set the shared memory for rate limits that the previous set used.
+// setLimits passes the previous worker set's shared rate limit memory on to a new set.
 func (sv *Supervisor) setLimits(set *workerSet) error {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

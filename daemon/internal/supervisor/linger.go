@@ -15,20 +15,20 @@ import (
 )
 
 // After an upgrade or a worker drain, connections that cannot be handed over stay in the old worker for up to
-// drain.linger. A lingering worker receives the same updates as a serving one, except for sockets. Its drain deadline
-// can only move earlier, and is recorded in run_dir for the next supervisor.
+// drain.linger. A lingering worker receives the same updates as a serving worker, except for sockets. A lingering
+// worker's drain deadline can only move earlier, and is recorded in run_dir for the next supervisor.
 
 const (
 	maxLingeringSets = 3
 	maxDrainingSets  = 16              // includes sets that are still handing over connections
-	maxQUICSockets   = 1024            // per address; the lower of the limits of the two steering methods
+	maxQUICSockets   = 1024            // per address; each of the two steering methods has a limit, and this is the lower
 	evictionTime     = 3 * time.Second // time for an evicted worker to hand over what it can
 	endGrace         = 3 * time.Second // how long a worker may overrun its drain deadline
 )
 
-// retire tells workers that have stopped accepting to hand over their connections, and to linger with those that cannot
-// move. It also finds new receivers for the workers of earlier drains, because their old receivers may be among the
-// workers now leaving.
+// retire tells workers that have stopped accepting to hand over their connections, and to linger with the connections
+// that cannot move. retire also finds new receivers for the workers of earlier drains, because the old receivers may be
+// among the workers now leaving.
 func (sv *Supervisor) retire(leaving []*worker) {
 	sv.mu.Lock()
 	earlier := slices.DeleteFunc(slices.Clone(sv.draining), func(w *worker) bool { return slices.Contains(leaving, w) || w.unresponsive })
@@ -73,8 +73,8 @@ func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 		if c != nil {
 			_, err = c.Quick(sv.ctx, control.OpDrain, request, nil, nil)
 		}
-		// Fall back on SIGTERM. The signal makes a worker drain without lingering, so do not send it to a lingering
-		// worker that was merely slow to reply.
+		// Fall back on SIGTERM. The signal makes a worker drain without lingering, so do not signal a lingering worker
+		// that was merely slow to reply.
 		if err != nil && sv.ctx.Err() == nil && (c == nil || c.Failure() != nil || linger <= timeout) {
 			w.signal(unix.SIGTERM)
 		}
@@ -82,7 +82,8 @@ func (sv *Supervisor) drain(workers []*worker, timeout, linger time.Duration) {
 	})
 }
 
-// limitDrain records a worker's drain deadline, and arranges to kill the worker if it overruns it.
+// limitDrain records a worker's drain deadline, and arranges to kill the worker if it is still running after the
+// deadline.
 func (sv *Supervisor) limitDrain(w *worker, timeout, linger time.Duration) {
 	now := time.Now()
 	end := now.Add(max(timeout, linger))
@@ -110,13 +111,13 @@ func (sv *Supervisor) runEnd(w *worker, end time.Time) {
 }
 
 // runFollow sends each new configuration to a lingering worker, so that updated revocation lists and removed listeners
-// apply to its connections too. No change waits for this worker or fails because of it. The argument `has` is the
-// worker's current configuration, or nil if it runs an older one.
+// apply to that worker's connections too. No change waits for this worker or fails because of it. The argument `has` is
+// the configuration that the worker runs, or nil if that configuration is out of date.
 func (sv *Supervisor) runFollow(w *worker, has *Update) {
 	for {
 		sv.mu.Lock()
 		u, follows := sv.update, w.conn != nil
-		if sv.options.Compiled && w.set != sv.current { // it may run a different build
+		if sv.options.Compiled && w.set != sv.current { // the worker may run a different build
 			follows = false
 		}
 		sv.mu.Unlock()
@@ -152,7 +153,8 @@ func (sv *Supervisor) follow(w *worker, last, u *Update) {
 	}
 }
 
-// evict shortens the drain of workers so that they exit within the given time. It skips those that would do so anyway.
+// evict shortens the drain of workers so that they exit within the given time. Workers that would exit by then anyway
+// are skipped.
 func (sv *Supervisor) evict(workers []*worker, within time.Duration, why string) {
 	end := time.Now().Add(within)
 	var evicted []*worker

@@ -10,12 +10,12 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
-// A drained listener has no sockets, so the kernel rejects new connections. This package
-// does not record which listeners are drained: Update.Drained lists those that stay closed,
-// and restarts, upgrades and adoption keep the socket groups as they are.
+// A drained listener has no sockets, so the kernel rejects new connections. This package does not record which
+// listeners are drained. Instead, Update.Drained lists the listeners that stay closed, and restarts, upgrades and
+// adoption keep the socket groups as they are.
 
-// CloseListener closes the sockets of a listener in all processes, and keeps its
-// connections. It reports whether there were any sockets.
+// CloseListener closes a listener's sockets in all processes, but leaves the listener's connections open. The result is
+// true if the listener had any sockets.
 func (sv *Supervisor) CloseListener(ctx context.Context, name string) (closed bool, err error) {
 	if err := sv.beginChange(ctx); err != nil {
 		return false, err
@@ -81,8 +81,8 @@ func (sv *Supervisor) OpenListener(ctx context.Context, name string) error {
 
 const repairInterval = time.Second
 
-// runRepair restarts listening sockets that a worker has shut down. Seccomp cannot prevent the shutdown, because it
-// cannot tell listening sockets from connections. The kernel does not report which worker did it.
+// runRepair restarts listening sockets that a worker has shut down. Seccomp cannot prevent the shutdown, because
+// seccomp cannot tell listening sockets from connections. The kernel does not report which worker shut a socket down.
 func (sv *Supervisor) runRepair() {
 	for {
 		select {

@@ -39,7 +39,7 @@ func (sv *Supervisor) followsHost() bool {
 	return sv.locality
 }
 
-// cpusOf returns the CPUs for a new worker, or nil if it should inherit the supervisor's.
+// cpusOf returns the CPUs for a new worker, or nil if the worker should inherit the supervisor's CPUs.
 func (sv *Supervisor) cpusOf(set *workerSet, index int) []int {
 	if !sv.followsHost() {
 		return nil
@@ -47,8 +47,9 @@ func (sv *Supervisor) cpusOf(set *workerSet, index int) []int {
 	return sv.options.Host().CPUs(index, set.processes)
 }
 
-// bindThread restricts the calling thread, and any process that it starts, to cpus. The kernel then allocates their
-// memory on the NUMA nodes of those CPUs. If the kernel rejects the set, the process runs on all CPUs.
+// bindThread restricts the calling thread to cpus, along with any process that the thread starts. The kernel then
+// allocates memory for both on the NUMA nodes of those CPUs. If the kernel rejects the set, the process runs on all
+// CPUs.
 func bindThread(cpus []int) {
 	var set unix.CPUSet
 	for _, cpu := range cpus {

@@ -26,8 +26,8 @@ func (e *LockedError) Error() string {
 	return who + " is running with run_dir " + e.RunDir + "; stop it, or set a different node.run_dir"
 }
 
-// Lock locks the run directory for this process. The kernel releases the lock with the
-// process, and workers do not inherit it.
+// Lock locks the run directory for this process. The kernel releases the lock when the process ends, and workers do not
+// inherit the lock.
 func Lock(dir string) (*os.File, error) {
 	if err := ensurePrivateDir(dir); err != nil {
 		return nil, err
@@ -83,8 +83,8 @@ func flock(f *os.File, dir string) error {
 	return &LockedError{dir, holder(f)}
 }
 
-// ensurePrivateDir creates the directory if it is missing. It rejects a directory that other users can
-// write to, because they could place workers of their own in it.
+// ensurePrivateDir creates the directory if it is missing. A directory that other users can write to is rejected,
+// because those users could place their own workers there.
 func ensurePrivateDir(dir string) error {
 	mode := os.FileMode(0o700)
 	if os.Geteuid() == 0 {

@@ -8,9 +8,9 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// openAccess opens the configured access log, unless it is already open. Workers receive the descriptor, so they never
-// open the path. undo restores the previous log. If the log cannot be opened, an edit fails, but startup continues
-// without it.
+// openAccess opens the configured access log, unless that log is already open. Workers receive the descriptor, so they
+// never open the path. undo restores the previous log. If the log cannot be opened, an edit fails, but startup
+// continues without the log.
 func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
 	sv.mu.Lock()
 	before, was, wasErr := sv.access, sv.accessName, sv.accessErr
@@ -22,7 +22,7 @@ func (sv *Supervisor) openAccess(name string) (undo func(), err error) {
 	unopened := err
 	if err != nil && was == "" {
 		sv.options.Log.Error("lbd starts without its access log", "err", err)
-		file, err = sv.accessFile(os.DevNull) // a worker that starts without a descriptor cannot be given one later
+		file, err = sv.accessFile(os.DevNull) // a worker that starts without a log descriptor cannot be given one later
 	}
 	if err != nil {
 		return nil, err
@@ -60,8 +60,8 @@ func (sv *Supervisor) accessFile(name string) (*os.File, error) {
 	return file, nil
 }
 
-// ReopenLogs opens the file of the access log again, after logrotate has moved it, and
-// sends it to the workers.
+// ReopenLogs opens the access log again after logrotate has moved the file, and sends the new descriptor to the
+// workers.
 func (sv *Supervisor) ReopenLogs() error {
 	sv.mu.Lock()
 	name, old := sv.accessName, sv.access
@@ -81,8 +81,8 @@ func (sv *Supervisor) ReopenLogs() error {
 	return err
 }
 
-// sendLogs sends the current logs to all workers. A worker started without an access log
-// never writes one, which saves work per request.
+// sendLogs sends the current logs to all workers. A worker started without an access log never writes such a log, and
+// so saves work on each request.
 func (sv *Supervisor) sendLogs() error {
 	sv.mu.Lock()
 	access := sv.access

@@ -44,14 +44,14 @@ type worker struct {
 	cmd   *exec.Cmd // nil for an adopted worker
 	pidfd *os.File  // set only for an adopted worker
 
-	// flight is the mapped memory of the worker's flight recorder, or nil. It is guarded by Supervisor.mu until the
+	// flight is the mapped memory of the worker's flight recorder, or nil. Supervisor.mu guards this field until the
 	// worker has exited.
 	flight   []byte
-	startLog *os.File // its stderr until it is ready; nil if unavailable
+	startLog *os.File // the worker's stderr until the worker is ready; nil if unavailable
 
 	exited      chan struct{} // closed when the process has ended
 	exitStatus  string        // valid once exited is closed
-	startOutput string        // what it wrote before it was ready; valid once exited is closed
+	startOutput string        // what the worker wrote before it was ready; valid once exited is closed
 	handled     chan struct{} // closed when handleExit has finished
 
 	stateChanged chan struct{} // signals runState to send the state
@@ -59,21 +59,21 @@ type worker struct {
 	// Guarded by Supervisor.mu.
 	conn           *control.Conn
 	version        string
-	access         bool // it writes an access log
+	access         bool // the worker writes an access log
 	phase          phase
 	drain          drainRecord
 	updated        chan struct{} // signals runFollow to send the configuration; nil unless lingering
 	generation     uint64
 	assigned       []control.SlotThread
-	datagrams      map[netip.AddrPort]control.DatagramSockets // its UDP sockets, by configured address
+	datagrams      map[netip.AddrPort]control.DatagramSockets // the worker's UDP sockets, by configured address
 	lastReply      time.Time                                  // time of the last reply to a ping
 	unresponsive   bool                                       // the last ping failed
 	lag            lag
 	stuck          []bool // for each thread, whether its event loop has stopped
-	stateVersion   uint64 // version of the last state that it received
-	ticketKeysHour int64  // the hour for which it has session ticket keys
+	stateVersion   uint64 // version of the last state that the worker received
+	ticketKeysHour int64  // the hour for which the worker has session ticket keys
 	stats          stats.Stats
-	finalStats     bool // stats came from its final message
+	finalStats     bool // stats came from the worker's final message
 	detail         string
 }
 
@@ -158,7 +158,7 @@ func (w *worker) wait() string {
 }
 
 // reap returns an adopted worker's exit status, if available. The worker may be a child of this process, started by the
-// binary that ran in it before the exec.
+// binary that this process ran before the exec.
 func reap(pid int) string {
 	var status unix.WaitStatus
 	if n, err := unix.Wait4(pid, &status, unix.WNOHANG, nil); err != nil || n != pid {
@@ -179,10 +179,10 @@ func (w *worker) gone() bool {
 	}
 }
 
-// failedStart explains why a new worker did not become ready. It prefers the worker's exit status and output, which are
-// more useful than the connection error.
+// failedStart explains why a new worker did not become ready. The explanation prefers the worker's exit status and
+// output, which are more useful than the connection error.
 func (w *worker) failedStart(err error) error {
-	if errors.Is(err, errForeign) { // it exits because the supervisor disconnects
+	if errors.Is(err, errForeign) { // the worker exits only because the supervisor disconnects
 		return fmt.Errorf("worker %s: %w", w.name(), err)
 	}
 	select {

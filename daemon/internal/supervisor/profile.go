@@ -11,7 +11,7 @@ import (
 // profileTimeout limits how long a worker may take to send a profile after recording it.
 const profileTimeout = 20 * time.Second
 
-// Profile returns a profile of the worker that the request names. The supervisor does not parse it.
+// Profile returns a profile of the worker that the request names. The supervisor does not parse the profile.
 func (sv *Supervisor) Profile(ctx context.Context, r api.ProfileRequest) (data []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(r.Seconds)*time.Second+profileTimeout)
 	defer cancel()

@@ -17,16 +17,16 @@ import (
 	"github.com/cirque-lb/lb/internal/privilege"
 )
 
-// Workers parse all traffic, so the supervisor treats them as untrusted. It records what it gave them in run_dir, where
-// they cannot write. The next supervisor accepts from a worker only the binary, descriptors and configuration that
-// these records identify.
+// Workers parse all traffic, so the supervisor treats them as untrusted. Everything that the supervisor gave the
+// workers is recorded in run_dir, where workers cannot write. The next supervisor accepts from a worker only the
+// binary, descriptors and configuration that these records identify.
 
-// workerRecord describes a worker process. It is saved in a file next to the worker's control socket.
+// workerRecord describes a worker process. The record is saved in a file next to the worker's control socket.
 type workerRecord struct {
 	Socket    fileID          `json:"socket"`   // identifies the socket, whose name may be reused
 	PID       int             `json:"pid"`      // 0 if the worker has no record file
 	Start     string          `json:"start"`    // see startOf; empty if unknown
-	Protocol  int             `json:"protocol"` // protocol version of the supervisor that started it
+	Protocol  int             `json:"protocol"` // protocol version of the supervisor that started the worker
 	Set       int             `json:"set"`
 	Index     int             `json:"index"`
 	Processes int             `json:"processes"`
@@ -36,7 +36,7 @@ type workerRecord struct {
 	Limits    fileID          `json:"limits"`
 	Disks     []diskRecord    `json:"disks,omitempty"`
 	Folders   []folders.Grant `json:"folders,omitempty"`
-	User      *privilege.User `json:"user,omitempty"` // nil if it runs as the supervisor's user
+	User      *privilege.User `json:"user,omitempty"` // nil if the worker runs as the supervisor's user
 	drainRecord
 }
 
@@ -72,8 +72,9 @@ func newRecord(w *worker) workerRecord {
 	return r
 }
 
-// startOf returns the boot ID and the start time of a process. These distinguish it from later processes with the same
-// pid, and the process cannot change them. It returns "" if there is no such process, or if /proc hides it.
+// startOf returns the boot ID and the start time of a process. These two values distinguish the process from later
+// processes with the same pid, and the process cannot change them. The result is "" if there is no such process, or if
+// /proc hides the process.
 func startOf(pid int) string {
 	const startField = 19 // index of starttime in proc_pid_stat(5), counting from the state field
 	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
@@ -85,7 +86,7 @@ func startOf(pid int) string {
 	return fmt.Sprintf("%s %s", bytes.TrimSpace(boot), fields[startField])
 }
 
-// recordOf returns the record that belongs to a control socket. Its PID is 0 if there is none.
+// recordOf returns the record that belongs to a control socket. If there is no record, the result's PID is 0.
 func recordOf(socket string) (workerRecord, error) {
 	var r workerRecord
 	if found, err := readRecord(recordPath(socket), &r); !found || r.Socket != idOfPath(socket) {
@@ -116,8 +117,9 @@ func (sv *Supervisor) loadRecord(socket string, h control.HelloReply) (workerRec
 	return r, nil
 }
 
-// deriveRecord reconstructs a lost record. It takes the worker's position from the socket's name, and its disks from
-// data_dir. The result identifies no binary, so the supervisor uses its own binary to restart workers in this set.
+// deriveRecord reconstructs a lost record. It takes the worker's position from the socket's name, and the worker's
+// disks from data_dir. The result identifies no binary, so the supervisor uses its own binary to restart workers in
+// this set.
 func (sv *Supervisor) deriveRecord(socket string, h control.HelloReply) (workerRecord, error) {
 	r := workerRecord{Processes: h.Processes, Threads: h.Threads}
 	if _, err := fmt.Sscanf(filepath.Base(socket), "worker-%d-%d", &r.Set, &r.Index); err != nil || r.Index < 0 || r.Index >= r.Processes {
@@ -143,7 +145,7 @@ func (r workerRecord) correct(h *control.HelloReply) {
 	h.Drain = max(0, time.Until(r.End).Milliseconds())
 }
 
-// recordDrain saves a worker's drain deadline, so that the worker cannot extend it when it is adopted.
+// recordDrain saves a worker's drain deadline, so that the worker cannot claim a later deadline when it is adopted.
 func (sv *Supervisor) recordDrain(w *worker) {
 	r := w.record
 	if r.PID == 0 {
@@ -160,19 +162,19 @@ func (sv *Supervisor) recordDrain(w *worker) {
 	}
 }
 
-// removeSocket removes the control socket and the record of a worker. The record comes first,
-// because a new worker may use the name as soon as the socket is gone.
+// removeSocket removes the control socket and the record of a worker. The record is removed first, because a new worker
+// may use the name as soon as the socket is gone.
 func removeSocket(socket string) {
 	_ = os.Remove(recordPath(socket))
 	_ = os.Remove(socket)
 }
 
 // configsFile lists the digests of the configurations that workers may be serving. A configuration returned by a worker
-// must be verified, because it names the workers' user and files that the supervisor opens.
+// must be verified, because a configuration names the workers' user, and also files that the supervisor opens.
 const configsFile = "configs.json"
 
-// recordConfig saves an update's digest before any worker switches to it. It keeps the previous digest too, because
-// some workers may still serve that one when the supervisor exits.
+// recordConfig saves an update's digest before any worker switches to the update. The previous digest is kept too,
+// because some workers may still serve the previous configuration when the supervisor exits.
 func (sv *Supervisor) recordConfig(u *Update) {
 	digests := []string{u.digest}
 	sv.mu.Lock()

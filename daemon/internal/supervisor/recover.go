@@ -21,12 +21,12 @@ import (
 // errNoState means that every worker in the set has exited or fails to return what the adoption needs.
 var errNoState = errors.New("no worker returns its state")
 
-// recoverConfig fetches the configuration from the worker with the highest generation. That is safe, because a
+// recoverConfig fetches the configuration from the worker with the highest generation. That choice is safe, because a
 // generation is persisted before any worker commits it. If that worker does not respond, recoverConfig asks the next
-// one.
+// worker.
 //
-// If run_dir has no record of the configuration, it returns nil without an error, and no worker is started before the
-// next Apply. Every error wraps errNoState.
+// If run_dir has no record of the configuration, recoverConfig returns nil without an error, and no worker is started
+// before the next Apply. Every error wraps errNoState.
 func (sv *Supervisor) recoverConfig(ctx context.Context, current []foundWorker) (*Update, error) {
 	byGeneration := slices.Clone(current)
 	slices.SortStableFunc(byGeneration, func(a, b foundWorker) int { return cmp.Compare(b.hello.Generation, a.hello.Generation) })
@@ -96,8 +96,8 @@ func (sv *Supervisor) requestConfig(ctx context.Context, w *worker, size int) (*
 	return u, nil
 }
 
-// recoverSockets fetches the listening sockets from the workers. Every worker has all of them, unless its supervisor
-// died while sending them, so one response is enough. It returns errNoState if no worker responds.
+// recoverSockets fetches the listening sockets from the workers. One response is enough, because every worker has all
+// the sockets unless its supervisor died while sending them. The error is errNoState if no worker responds.
 func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker) error {
 	have, seen := map[netip.AddrPort]map[int]int{}, map[uint64]bool{}
 	var errs []error
@@ -152,8 +152,8 @@ func countSlots(have map[netip.AddrPort]map[int]int, least int) int {
 	return slots
 }
 
-// regroup creates a group from recovered sockets. It opens missing ones, and closes those
-// beyond the number of slots.
+// regroup creates a group from recovered sockets. It opens missing sockets, and closes sockets beyond the number of
+// slots.
 func regroup(name netip.AddrPort, fds map[int]int, slots int) (*listen.Group, error) {
 	g := &listen.Group{Name: name, Actual: name}
 	for _, fd := range fds {

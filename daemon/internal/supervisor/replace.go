@@ -10,15 +10,16 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A configuration that is compiled into a program refers to functions in that build, so no other build can run it. An
-// upgrade of such a program therefore replaces the supervisor first. Whenever a supervisor has adopted workers that run
-// a different text, its first Apply starts its own workers alongside them and hands over. This one rule covers an
-// upgrade, the return to the old binary after a failure, and the start of another binary after a crash.
+// A configuration that is compiled into a program refers to functions in that build, so no other build can run the
+// configuration. An upgrade of such a program therefore replaces the supervisor first. Whenever a supervisor has
+// adopted workers that run a different configuration text, the supervisor's first Apply starts new workers alongside
+// them and hands over. This one rule covers an upgrade, the return to the old binary after a failure, and the start of
+// another binary after a crash.
 
-// mustReplace reports whether u needs new workers, instead of being sent to the running ones. The caller holds mu.
+// mustReplace reports whether u needs new workers, instead of being sent to the running workers. The caller holds mu.
 func (sv *Supervisor) mustReplace(u *Update) bool {
 	switch old := sv.adopted; {
-	case sv.update != old: // this supervisor has configured them
+	case sv.update != old: // this supervisor has configured the running workers
 		return false
 	case sv.options.ReplaceAdopted:
 		return true
@@ -31,7 +32,8 @@ func (sv *Supervisor) mustReplace(u *Update) bool {
 	}
 }
 
-// newOwnSet returns a worker set that runs this supervisor's own binary, for its first configuration.
+// newOwnSet returns a worker set that runs this supervisor's own binary. The set is for the supervisor's first
+// configuration.
 func (sv *Supervisor) newOwnSet(c *config.Config) (*workerSet, error) {
 	binary := sv.options.Binary
 	if sv.options.Compiled {

@@ -32,14 +32,14 @@ type workerSet struct {
 	positions []*position // Guarded by Supervisor.mu.
 }
 
-// position is the place of a worker in its set. A restart puts a new process into it.
+// position is the place of a worker in its set. A restart puts a new process into the same position.
 type position struct {
-	worker     *worker // nil while it is down
+	worker     *worker // nil while the position is down
 	restarts   int
 	delay      time.Duration // wait before the next start; grows while starts fail
-	detail     string        // why it is down
+	detail     string        // why the position is down
 	restarting bool          // a replacement is being started
-	drained    time.Time     // when an operator drained it, which keeps it empty; zero if not drained
+	drained    time.Time     // when an operator drained the position, or zero; a drained position stays empty
 }
 
 // vacant reports whether the position needs a new worker. The caller holds Supervisor.mu.
@@ -94,8 +94,8 @@ func openBinary(path string) (*os.File, error) {
 	return f, nil
 }
 
-// start starts all workers of a set, and calls prepare for each. If one fails, it kills
-// all of them. The caller has called beginChange.
+// start starts all workers of a set, and calls prepare for each. If one worker fails, start kills all of them. The
+// caller has called beginChange.
 func (sv *Supervisor) start(ctx context.Context, set *workerSet, prepare func(*worker) error) error {
 	var all sync.WaitGroup
 	errs := make([]error, set.processes)
@@ -118,7 +118,7 @@ func (sv *Supervisor) start(ctx context.Context, set *workerSet, prepare func(*w
 	return nil
 }
 
-// firstOf returns the first error in errs. It prefers a configuration error, which all workers report alike.
+// firstOf returns the first error in errs, but prefers a configuration error. All workers report such an error alike.
 func firstOf(errs []error) error {
 	for _, err := range errs {
 		if isConfigError(err) {
@@ -151,7 +151,7 @@ func (sv *Supervisor) launch(ctx context.Context, set *workerSet, index int) (*w
 		return nil, err
 	}
 	sv.mu.Lock()
-	if !w.gone() { // if it is gone, handleExit may have run already, and nothing would vacate the position
+	if !w.gone() { // if w is gone, handleExit may have run already, and nothing would vacate the position
 		set.positions[index].worker = w
 	}
 	sv.mu.Unlock()
@@ -182,8 +182,8 @@ func (sv *Supervisor) attach(ctx context.Context, w *worker) error {
 	return nil
 }
 
-// configure sends the sockets and the configuration to a worker. A new worker accepts no connections until register has
-// sent it the state and assignSlots has sent it its slots.
+// configure sends the sockets and the configuration to a worker. A new worker accepts no connections until it has also
+// received the state from register and its slots from assignSlots.
 func (sv *Supervisor) configure(ctx context.Context, w *worker, groups []*listen.Group, u *Update) error {
 	if err := sendSockets(ctx, w.conn, groups); err != nil {
 		return err
@@ -197,12 +197,12 @@ func (sv *Supervisor) configure(ctx context.Context, w *worker, groups []*listen
 // register sends the state to a configured worker, and marks it as ready to accept.
 func (sv *Supervisor) register(ctx context.Context, w *worker, generation uint64) {
 	if err := sv.sendState(ctx, w); err != nil {
-		sv.startCatchUp(w, err) // without the state it would send requests to drained backends
+		sv.startCatchUp(w, err) // without the state, the worker would send requests to drained backends
 		return
 	}
 	sv.mu.Lock()
 	w.phase, w.generation, w.detail = ready, generation, ""
-	if w.stateVersion != sv.state.version { // it has changed since
+	if w.stateVersion != sv.state.version { // the state has changed in the meantime
 		wake(w.stateChanged)
 	}
 	sv.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// Shutdown drains all workers until ctx ends or the configured drain timeout passes. It then kills any that remain, and
-// closes all sockets. If ctx has already ended, it does not even wait for a change in progress.
+// Shutdown drains all workers until ctx ends or the configured drain timeout passes. Shutdown then kills any remaining
+// workers, and closes all sockets. If ctx has already ended, Shutdown does not even wait for a change in progress.
 func (sv *Supervisor) Shutdown(ctx context.Context) error {
 	err := sv.beginChange(ctx)
 	if errors.Is(err, ErrClosed) {
@@ -71,8 +71,8 @@ func (sv *Supervisor) closeSockets() {
 	sv.groups = nil
 }
 
-// Close disconnects from the workers, which continue to serve. It first waits for any change in progress, which would
-// otherwise reach only some workers. After Shutdown it has no effect.
+// Close disconnects from the workers, which continue to serve. Close first waits for any change in progress, because an
+// interrupted change would reach only some workers. After Shutdown, Close has no effect.
 func (sv *Supervisor) Close() error {
 	sv.mu.Lock()
 	over := sv.closed
@@ -94,8 +94,8 @@ func (sv *Supervisor) Close() error {
 // detachTimeout limits how long a slow worker can delay the next supervisor.
 const detachTimeout = time.Second
 
-// announceDetach tells the workers that their control connections are about to close, so that they do not log it as a
-// fault. A worker that misses the request only logs a warning.
+// announceDetach tells the workers that their control connections are about to close, so that the workers do not log
+// the disconnection as a fault. A worker that misses the request only logs a warning.
 func (sv *Supervisor) announceDetach() {
 	ctx, cancel := context.WithTimeout(sv.ctx, detachTimeout)
 	defer cancel()

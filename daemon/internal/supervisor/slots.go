@@ -109,8 +109,8 @@ func (set *workerSet) readiness() []readiness {
 	return all
 }
 
-// applySlots sends each worker the slots that pick selects, unless it has them. It reports
-// whether all workers succeeded.
+// applySlots sends each worker the slots that pick selects, unless the worker already has those slots. The result is
+// true if all workers succeeded.
 func (sv *Supervisor) applySlots(changes []slotChange, pick func(slotChange) []control.SlotThread) bool {
 	var workers []*worker
 	sets := map[*worker][]control.SlotThread{}
@@ -145,7 +145,8 @@ func (sv *Supervisor) applySlots(changes []slotChange, pick func(slotChange) []c
 	return err == nil
 }
 
-// steer tells the kernel which slots take new connections, and signals Changed if they differ from before.
+// steer tells the kernel which slots take new connections, and signals Changed if that set of slots differs from
+// before.
 func (sv *Supervisor) steer(live []bool) {
 	if live == nil {
 		return
@@ -189,8 +190,8 @@ func sameSlots(a, b []control.SlotThread) bool {
 	return true
 }
 
-// union returns the slots in want, plus those in had that want lacks, so that a slot keeps its current thread until the
-// change is complete.
+// union returns the slots in want, plus the slots that are only in had, so that a slot keeps its current thread until
+// the change is complete.
 func union(had, want []control.SlotThread) []control.SlotThread {
 	out := slices.Clone(want)
 	for _, g := range had {

@@ -41,8 +41,8 @@ func sockets(groups []*listen.Group) (names []control.SocketName, fds []int) {
 	return names, fds
 }
 
-// fetchSockets returns duplicates of all of a worker's listening sockets. It drops descriptors that are not such
-// sockets, and sockets that the worker sends twice.
+// fetchSockets returns duplicates of all of a worker's listening sockets. It drops any descriptor that is not a
+// listening socket, and any socket that the worker has already sent.
 func fetchSockets(ctx context.Context, c *control.Conn) (map[control.SocketName]int, error) {
 	ctx, cancel := context.WithTimeout(ctx, reachTimeout) // bounds a worker that sends an endless list
 	defer cancel()
@@ -74,8 +74,8 @@ func fetchSockets(ctx context.Context, c *control.Conn) (map[control.SocketName]
 	}
 }
 
-// isListener reports whether fd is a listening socket that a supervisor opened under this name. It also accepts a
-// socket that has been shut down, because the workers keep it and runRepair restarts it.
+// isListener reports whether fd is a listening socket that a supervisor opened under this name. A socket that has been
+// shut down also counts, because the workers keep such a socket and runRepair restarts it.
 func isListener(fd int, name control.SocketName) bool {
 	var st unix.Stat_t
 	if unix.Fstat(fd, &st) != nil || int(st.Uid) != os.Geteuid() || name.Slot < 0 || name.Slot >= control.MaxSlots {

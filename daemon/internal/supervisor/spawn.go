@@ -54,12 +54,12 @@ func workerUser(name string, store privilege.User) (as *privilege.User, note str
 	return new(u.WithGroups(controlGroups...)), note, nil
 }
 
-// controlGroups are the groups that can control lbd or read its store. Workers never get them, even if their user is a
-// member.
+// controlGroups are the groups that can control lbd or read its store. Workers never run with these groups, even if the
+// workers' user is a member.
 var controlGroups = []string{"lbd-admin", "lbd-deploy", "lbd-store"}
 
-// AsWorker runs f with the permissions of the running workers. These differ from their user's current permissions if
-// the user has joined a group since they started.
+// AsWorker runs f with the permissions of the running workers. These permissions differ from the current permissions of
+// the workers' user if that user has joined a group since the workers started.
 func (sv *Supervisor) AsWorker(f func() error) error {
 	sv.mu.Lock()
 	set := sv.current
@@ -88,7 +88,7 @@ func (sv *Supervisor) launchSettings() *Launch {
 	return cmp.Or(sv.launching.Load(), &sv.options.Launch)
 }
 
-// spawn starts the process of one position, without connecting to it.
+// spawn starts the worker process for one position, without connecting to the worker.
 func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*worker, error) {
 	path := socketPath(sv.options.RunDir, set.number, index)
 	socket, err := listenControl(path)
@@ -122,12 +122,13 @@ func (sv *Supervisor) spawn(set *workerSet, index int, as *privilege.User) (*wor
 	w.record = newRecord(w)
 	w.record.Folders, w.record.User = grants, as
 	sv.saveRecord(recordPath(path), w.record)
-	go sv.runWatch(w) // ends with the process that it watches, not with the supervisor
+	go sv.runWatch(w) // ends with the worker process, not with the supervisor
 	return w, nil
 }
 
-// command returns the command that runs a worker. It executes the binary through a descriptor. A worker set therefore
-// keeps running the same binary after the file is replaced, and the workers' user needs no access to its directory.
+// command returns the command that runs a worker. The command executes the binary through a descriptor. A worker set
+// therefore keeps running the same binary after the file is replaced, and the workers' user needs no access to the
+// binary's directory.
 func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *os.File) *exec.Cmd {
 	args := slices.Concat([]string{set.name}, sv.options.Flags, []string{
 		"worker",
@@ -159,14 +160,15 @@ func (sv *Supervisor) command(set *workerSet, index int, early, socket, access *
 	return &exec.Cmd{
 		Path: "/proc/self/fd/" + strconv.Itoa(control.FDBinary), Args: args, Env: env, Dir: dir,
 		Stdout: early, Stderr: early, ExtraFiles: files,
-		// A session of its own keeps Ctrl-C in a terminal from reaching workers. There is
-		// no parent-death signal, because workers outlive their supervisor.
+		// Each worker gets its own session, so that Ctrl-C in a terminal does not reach the workers. There is no
+		// parent-death signal, because workers outlive their supervisor.
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 }
 
-// Workers always inherit these environment variables, which configure the Go runtime, libraries and logging, or which
-// the operator sets for filters. Other variables may hold secrets, such as the tokens for ACME hooks.
+// Workers always inherit these environment variables. Some configure the Go runtime, libraries and logging, and the
+// operator sets the others for filters. Variables that are not listed here may hold secrets, such as the tokens for
+// ACME hooks.
 var (
 	inheritedVariables = []string{
 		"GOGC", "GOMEMLIMIT", "GODEBUG", "GOTRACEBACK", "GORACE", "GOCOVERDIR", "TZ", "SSL_CERT_FILE", "SSL_CERT_DIR", "JOURNAL_STREAM",
@@ -180,8 +182,8 @@ func isForSupervisor(variable string) bool {
 	return slices.Contains([]string{"NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "WATCHDOG_PID", "WATCHDOG_USEC"}, name)
 }
 
-// environment returns the variables that a worker inherits. The result is never nil, because os/exec would then pass
-// the whole environment.
+// environment returns the variables that a worker inherits. The result is never nil, because nil would make os/exec
+// pass the whole environment.
 func environment() []string {
 	out := []string{}
 	for _, v := range os.Environ() {
@@ -198,7 +200,7 @@ func environment() []string {
 const controlSockets = "worker-*-*.sock"
 
 // socketPath returns an unused path for a control socket. An earlier worker in the same position may still be using its
-// socket, and later supervisors can find that worker only through it.
+// own socket, and later supervisors can find that worker only through that socket.
 func socketPath(dir string, set, index int) string {
 	path := filepath.Join(dir, fmt.Sprintf("worker-%d-%d.sock", set, index))
 	for n := 1; ; n++ {
@@ -209,8 +211,8 @@ func socketPath(dir string, set, index int) string {
 	}
 }
 
-// listenControl opens the control socket of a worker, by which later supervisors find it.
-// The worker inherits the descriptor, because it may have no access to the path.
+// listenControl opens a worker's control socket, through which later supervisors find the worker. The worker inherits
+// the descriptor, because the worker may have no access to the path.
 func listenControl(path string) (*os.File, error) {
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if errors.Is(err, unix.EINVAL) && len(path) > 107 {
@@ -230,9 +232,9 @@ func listenControl(path string) (*os.File, error) {
 // startLogSize is the size of the start log, in bytes.
 const startLogSize = 64 << 10
 
-// newStartLog returns the stderr for a starting worker. It is a fixed-size memory file, which the supervisor reads if
-// the start fails. It is not a pipe, because writing to a pipe would kill the worker once the supervisor at the other
-// end has exited.
+// newStartLog returns the stderr for a starting worker. The start log is a fixed-size memory file, which the supervisor
+// reads if the start fails. A pipe would not do, because writing to a pipe would kill the worker once the supervisor at
+// the other end has exited.
 func newStartLog() (*os.File, error) {
 	fd, err := unix.MemfdCreate("lbd-worker-start", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -267,7 +269,7 @@ func lastLines(text string) string {
 	return text[max(0, len(text)-most):]
 }
 
-// raiseFiles raises the limit of open files as far as possible. Workers inherit it.
+// raiseFiles raises the limit on open files as far as possible. Workers inherit the limit.
 func raiseFiles() {
 	const want = 1 << 20
 	have := openFiles()

@@ -12,7 +12,7 @@ import (
 )
 
 // versionedState is the state that all workers must receive. The version shows which workers are behind, so that a
-// drain is confirmed only once it is in force. Supervisor.mu guards it.
+// drain is confirmed only once it is in force. Supervisor.mu guards all fields.
 type versionedState struct {
 	value    state.State
 	version  uint64        // 0 until the first state is set
@@ -30,8 +30,8 @@ func (v *versionedState) noteProgress() {
 	v.progress = make(chan struct{})
 }
 
-// SetState sends health and operator overrides to all current and future workers. It does
-// not wait for them; AwaitState does.
+// SetState sends health and operator overrides to all current and future workers. SetState does not wait for the
+// workers to receive the state; AwaitState does.
 func (sv *Supervisor) SetState(s state.State) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -44,9 +44,9 @@ func (sv *Supervisor) SetState(s state.State) {
 	}
 }
 
-// AwaitState waits until every worker that may serve requests has the state from the last SetState, or a later one. If
-// ctx ends first, it returns the workers that are behind, such as "worker 1.0 (pid 4711)". A worker that exits no
-// longer counts, and its replacement receives the state before it accepts connections.
+// AwaitState waits until every worker that may serve requests has the state from the last SetState, or a later state.
+// If ctx ends first, AwaitState returns the workers that are behind, such as "worker 1.0 (pid 4711)". A worker that
+// exits no longer counts, and its replacement receives the state before accepting connections.
 func (sv *Supervisor) AwaitState(ctx context.Context) (lacking []string) {
 	sv.mu.Lock()
 	version := sv.state.version
@@ -79,9 +79,8 @@ func (sv *Supervisor) lackingState(version uint64) (names []string) {
 	return names
 }
 
-// runState sends every new state to one worker. One goroutine sends them all, so that an
-// earlier state never replaces a later one. After a failure, the next ping reply starts
-// another attempt.
+// runState sends every new state to one worker. A single goroutine sends all of that worker's states, so that an
+// earlier state never replaces a later one. After a failure, the next ping reply starts another attempt.
 func (sv *Supervisor) runState(w *worker) {
 	for {
 		select {
@@ -102,7 +101,7 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
 	state, version, has := sv.state.value, sv.state.version, w.stateVersion
 	if w.phase != draining {
-		state.Writers = nil // only for draining workers, since it may not match the worker's configuration
+		state.Writers = nil // only draining workers get Writers; the list may not match this worker's configuration
 	}
 	sv.mu.Unlock()
 	if has == version {
@@ -121,7 +120,8 @@ func (sv *Supervisor) sendState(ctx context.Context, w *worker) error {
 // acceptTimeout bounds how long OpenListener waits for the workers to receive the state.
 const acceptTimeout = time.Second
 
-// acceptAgain ends a listener's drain in the workers' state, and waits until no worker rejects its connections.
+// acceptAgain ends a listener's drain in the workers' state, and waits until no worker rejects the listener's
+// connections.
 func (sv *Supervisor) acceptAgain(ctx context.Context, name string) {
 	sv.mu.Lock()
 	s := sv.state.value

@@ -26,14 +26,14 @@ const maxRetired = 20000
 const saveInterval = 10 * time.Second
 
 // nodeCounters holds the counts that outlive a worker, so that the node's counters never decrease when a worker exits.
-// Supervisor.mu guards it.
+// Supervisor.mu guards all fields.
 type nodeCounters struct {
 	retired       stats.Stats         // the sum over exited workers
 	drained       []stats.WorkerDrain // drain reports of recently exited workers, oldest first
 	routes, hosts stats.Breakdown     // the sum over all workers, including exited ones
 }
 
-// totals is the content of the file that preserves counters for the next supervisor. It holds the sum for exited
+// totals is the content of the file that preserves counters for the next supervisor. The file holds the sum for exited
 // workers, and the last report of each running worker.
 type totals struct {
 	Retired stats.Stats         `json:"retired"`
@@ -43,12 +43,12 @@ type totals struct {
 	Hosts   stats.Breakdown     `json:"hosts,omitzero"`
 }
 
-// Stats returns the sum of all workers' counters, including those of exited workers. It reads the draining workers
-// first, so that it does not miss a connection that is moving from a draining worker to another worker.
+// Stats returns the sum of all workers' counters, including the counters of exited workers. The draining workers are
+// read first, so that the sum does not miss a connection that is moving from a draining worker to another worker.
 func (sv *Supervisor) Stats() stats.Stats {
 	for _, some := range sv.drainingFirst() {
 		_ = each(some, func(w *worker) error {
-			if !sv.isUnresponsive(w) { // otherwise its last reported counters are used
+			if !sv.isUnresponsive(w) { // for an unresponsive worker, the last reported counters are used
 				sv.pull(w)
 			}
 			return nil
@@ -59,7 +59,7 @@ func (sv *Supervisor) Stats() stats.Stats {
 	return stats
 }
 
-// LastStats is like Stats, but uses the workers' last reports instead of asking them.
+// LastStats is like Stats, but uses the last reports instead of asking the workers.
 func (sv *Supervisor) LastStats() stats.Stats {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -109,8 +109,8 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 }
 
 // addNew adds to node the requests that a worker has handled between two reports, and returns the newer report. Simply
-// summing the reports would not work: the sum would decrease whenever a worker drops a series, and the number of names
-// would be unbounded.
+// summing the reports would not work, because the sum would decrease whenever a worker drops a series, and the number
+// of names would be unbounded.
 func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown {
 	if report.Total <= last.Total { // concurrent replies can overtake each other
 		return last
@@ -196,8 +196,8 @@ func (sv *Supervisor) Clients() stats.Clients {
 	return stats.SumClients(all...)
 }
 
-// Served reports whether, within the given time, any worker got a response from the backend that its health check would
-// accept; see proxy.Proxy.Served. A worker that does not respond counts as having none.
+// Served reports whether, within the given time, the backend sent any worker a response that the health check would
+// accept; see proxy.Proxy.Served. A worker that does not reply counts as having seen no such response.
 func (sv *Supervisor) Served(id lb.BackendID, within time.Duration) bool {
 	var any atomic.Bool
 	_ = each(sv.connected(), func(w *worker) error {
@@ -264,7 +264,7 @@ func (sv *Supervisor) saveStats() {
 }
 
 // restoreStats loads the counters that an earlier supervisor saved. If a worker has exited since then, its counters are
-// added to the retired sum. The workers that are still running will soon report their own.
+// added to the retired sum. The workers that are still running will soon report their own counters.
 func (sv *Supervisor) restoreStats(all []foundWorker) {
 	text, err := os.ReadFile(sv.totalsPath())
 	if err != nil {
@@ -281,7 +281,7 @@ func (sv *Supervisor) restoreStats(all []foundWorker) {
 	for _, w := range all {
 		received := w.worker.stats
 		w.worker.stats = t.Live[w.worker.pid]
-		if w.worker.finalStats { // it finished draining during the adoption
+		if w.worker.finalStats { // the worker finished draining during the adoption
 			sv.setStats(w.worker, received)
 		}
 		delete(t.Live, w.worker.pid)

@@ -62,7 +62,7 @@ func (s *statsSum) sample(x stats.Sample) {
 	have.Buckets = addBuckets(have.Buckets, x.Buckets)
 }
 
-// addBuckets adds the cumulative buckets b to a. If the bounds differ, as between versions, it ignores b. The
+// addBuckets adds the cumulative buckets b to a. If the bounds differ, as they may between versions, b is ignored. The
 // histogram's sum and count stay correct.
 func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 	if len(a) != len(b) {
@@ -82,7 +82,7 @@ func addBuckets(a, b []stats.Bucket) []stats.Bucket {
 func (s *statsSum) backend(b stats.BackendLoad) {
 	i, ok := s.backends[b.ID]
 	if !ok {
-		b.Serves = false // countWorker sets it, so that exited workers do not count
+		b.Serves = false // countWorker sets Serves, so that exited workers do not count
 		s.backends[b.ID] = len(s.stats.Backends)
 		s.stats.Backends = append(s.stats.Backends, b)
 		return
@@ -90,8 +90,8 @@ func (s *statsSum) backend(b stats.BackendLoad) {
 	s.stats.Backends[i].Add(b)
 }
 
-// countWorker counts a running worker in each of its backends' Workers and Ejecting. Each worker ejects backends
-// independently, so a backend gets no requests only if all workers eject it.
+// countWorker counts a running worker in the Workers and Ejecting fields of each backend that the worker reports. Each
+// worker ejects backends independently, so a backend gets no requests only if all workers eject it.
 func (s *statsSum) countWorker(o stats.Stats) {
 	for _, b := range o.Backends {
 		have := &s.stats.Backends[s.backends[b.ID]]

@@ -1,11 +1,11 @@
-// Package supervisor keeps a node serving through crashes and upgrades. Requests run in worker processes, which it
-// starts, watches and replaces while the listening sockets stay open.
+// Package supervisor keeps a node serving through crashes and upgrades. Requests run in worker processes, which the
+// supervisor starts, watches and replaces while the listening sockets stay open.
 //
-// It runs with the privileges of lbd, and treats every worker as untrusted: records.go, descriptors.go and
-// sockets.go check what a worker offers at its adoption, and package control checks its messages.
+// The supervisor runs with the privileges of lbd, and treats every worker as untrusted. records.go, descriptors.go and
+// sockets.go check what a worker offers when it is adopted, and package control checks the worker's messages.
 //
-// A Supervisor owns every listening socket. It sends the workers duplicates of all sockets, and one configuration
-// at a time. Workers continue without their supervisor, and the next Open adopts them.
+// A Supervisor owns every listening socket, and sends the workers duplicates of all sockets and one configuration at a
+// time. Workers continue without their supervisor, and the next Open adopts them.
 //
 // All methods of a Supervisor may be called concurrently; Apply, Upgrade and Shutdown wait for each other. Start
 // at Open, then Supervisor.Apply.
@@ -40,10 +40,11 @@ import (
 type Options struct {
 	RunDir string // directory for sockets and the lock; created if missing
 
-	// DataDir is where the list of cache disks is kept. If it is empty, a disk is used even if it has missed purges.
+	// DataDir is where the list of cache disks is kept. If DataDir is empty, even a disk that has missed purges is
+	// used.
 	DataDir string
 
-	// Binary is the path of lbd, resolved at startup. Its "worker" command runs a worker.
+	// Binary is the path of lbd, resolved at startup. The command "lbd worker" runs a worker.
 	Binary  string
 	Version string // this binary's version, for the workers' logs
 
@@ -52,15 +53,15 @@ type Options struct {
 
 	// Compiled says that the configuration is part of this binary, see replace.go.
 	Compiled bool
-	// ReplaceAdopted lets the first Apply replace adopted workers even if they could run its configuration.
+	// ReplaceAdopted lets the first Apply replace adopted workers even if they could run the configuration being
+	// applied.
 	ReplaceAdopted bool
 
-	// Parse parses a configuration the same way as the caller does. It is used for the configuration of adopted
-	// workers.
+	// Parse parses the configuration of adopted workers, in the same way as the caller parses a configuration.
 	Parse func(file string, document []byte) (*config.Config, error)
 
-	// Tickets are the secrets from which TLS session ticket keys are derived. The first one is used to encrypt. The
-	// nodes of a cluster share them. If there are none, a secret in the run directory is used.
+	// Tickets are the secrets from which TLS session ticket keys are derived. The first secret is used to encrypt. The
+	// nodes of a cluster share these secrets. If Tickets is empty, a secret in the run directory is used.
 	Tickets [][]byte
 
 	Log    *slog.Logger
@@ -81,11 +82,11 @@ type Update struct {
 	Document   []byte            // every worker parses it with its own filters
 	Files      map[string][]byte // contents of the files that the document names
 	Config     *config.Config    // the parsed document
-	Drained    []string          // listeners whose sockets Apply must not open; it does not close them
+	Drained    []string          // listeners whose sockets Apply must not open; Apply does not close them
 	State      state.State       // the state for the first workers, until SetState replaces it
 
-	// Persist, if set, is called after every worker has built the configuration, and before
-	// any worker switches to it. An error leaves everything unchanged.
+	// Persist, if set, is called after every worker has built the configuration, and before any worker switches to it.
+	// An error leaves everything unchanged.
 	Persist func() error
 	// Rehearsal makes the workers discard the configuration after building it. New addresses are bound, but accept no
 	// connections.
@@ -93,9 +94,10 @@ type Update struct {
 	// Built, if set, receives the result of each worker. Calls may be concurrent.
 	Built func(worker string, pid int, took time.Duration, err error)
 	// BeforeAccept, if set, is called after the first workers have switched to the configuration and before they accept
-	// connections. It is not called for adopted workers, which accept already.
+	// connections. BeforeAccept is not called for adopted workers, which are already accepting.
 	BeforeAccept func()
-	// FullState, if set, replaces State for workers that take over from adopted ones. It is called after Persist.
+	// FullState, if set, supplies the state in place of State for workers that take over from adopted workers.
+	// FullState is called after Persist.
 	FullState func() state.State
 
 	folders *folders.Policy
@@ -132,7 +134,7 @@ type Supervisor struct {
 
 	saving sync.Mutex // held while the counters file or a drain record is written
 
-	mu           sync.Mutex // guards the fields below and those of workers
+	mu           sync.Mutex // guards the fields below, and the workers' fields
 	closed       bool
 	groups       []*listen.Group
 	slots        int // the number of sockets in each group
@@ -261,8 +263,8 @@ func (sv *Supervisor) beginChange(ctx context.Context) error {
 
 func (sv *Supervisor) endChange() { <-sv.changing }
 
-// Adopted returns the adopted workers' configuration. It returns nil if no workers were adopted, or if run_dir has no
-// record of their configuration. The result's Config is nil if this binary cannot parse it.
+// Adopted returns the adopted workers' configuration, or nil if no workers were adopted or run_dir has no record of
+// their configuration. The result's Config is nil if this binary cannot parse the configuration.
 func (sv *Supervisor) Adopted() *Update {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -335,7 +337,7 @@ func (sv *Supervisor) Notes() []string {
 	return out
 }
 
-// note sets the status line for a subject. An empty line removes it.
+// note sets the status line for a subject. An empty line removes the subject's note.
 func (sv *Supervisor) note(about, line string) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -390,8 +392,8 @@ func (sv *Supervisor) userName() string {
 
 func (sv *Supervisor) drainTimeout() time.Duration { return sv.drainSettings().Timeout }
 
-// drainSettings returns the running configuration's drain settings. If that is unknown, it returns a 30 s timeout
-// without lingering.
+// drainSettings returns the running configuration's drain settings. If the configuration is unknown, the result is a 30
+// s timeout without lingering.
 func (sv *Supervisor) drainSettings() config.DrainSettings {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

@@ -44,8 +44,8 @@ func ticketKeys(secrets [][]byte, now time.Time) []ticketKey {
 	return keys
 }
 
-// ticketFile holds the secret of a standalone node. It is in run_dir, so it outlives workers and supervisors, but does
-// not survive a reboot if run_dir is in memory.
+// ticketFile holds the secret of a standalone node. The file is in run_dir, so it outlives workers and supervisors. It
+// does not survive a reboot if run_dir is in memory.
 const ticketFile = "tickets.key"
 
 // ownSecret reads the secret, or creates it.

@@ -14,9 +14,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Upgrade starts a new worker set from binary ("" is Options.Binary), switches all sockets
-// to it, and drains the old set. If the new set is not ready in time, it is killed, the old
-// set continues, and the error has the reason.
+// Upgrade starts a new worker set from binary, switches all sockets to the new set, and drains the old set. An empty
+// binary means Options.Binary. If the new set is not ready in time, it is killed, the old set continues, and the error
+// gives the reason.
 func (sv *Supervisor) Upgrade(ctx context.Context, binary string) error {
 	if err := sv.beginChange(ctx); err != nil {
 		return err
@@ -72,7 +72,8 @@ func (sv *Supervisor) upgrade(ctx context.Context, binary string) error {
 	return sv.handOver(ctx, old, set, u, func() {})
 }
 
-// startConfigured starts the workers of a set with these sockets and this configuration. They accept nothing yet.
+// startConfigured starts a set's workers with the given sockets and configuration. The workers accept no connections
+// yet.
 func (sv *Supervisor) startConfigured(ctx context.Context, set *workerSet, groups []*listen.Group, u *Update) error {
 	ready, cancel := context.WithTimeoutCause(ctx, sv.readyTimeout(u), fmt.Errorf("not ready within %v", sv.readyTimeout(u)))
 	defer cancel()
@@ -88,8 +89,9 @@ func (sv *Supervisor) nextSetNumber() int {
 	return sv.lastSet
 }
 
-// handOver switches from old to set. The new workers start accepting before the old ones stop and drain, so every slot
-// always has a thread. switched is called with mu held, at the moment when set becomes current.
+// handOver switches from the old worker set to the new worker set. The new workers start accepting before the old
+// workers stop and drain, so every slot always has a thread. The function switched is called with mu held, at the
+// moment when the new set becomes current.
 func (sv *Supervisor) handOver(ctx context.Context, old, set *workerSet, u *Update, switched func()) error {
 	sv.mu.Lock()
 	slots := sv.slots
@@ -207,7 +209,7 @@ func (sv *Supervisor) runRemoveSlots(set *workerSet) {
 	wake(sv.changed)
 }
 
-// queuesEmpty reports whether the accept queues of slot from and all higher slots are empty.
+// queuesEmpty reports whether the accept queues are empty for all slots whose number is at least from.
 func (sv *Supervisor) queuesEmpty(from int) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

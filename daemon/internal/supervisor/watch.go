@@ -15,7 +15,7 @@ import (
 )
 
 // These limits apply to unresponsive workers. If a worker does not respond for a second, other workers accept on its
-// slots. If it does not recover, it is killed and replaced. If only one thread hangs, the worker is drained first.
+// slots. A worker that does not recover is killed and replaced. If only one thread hangs, the worker is drained first.
 const (
 	pingInterval     = 500 * time.Millisecond
 	idleInterval     = 2 * time.Second // ping interval for a worker without traffic
@@ -26,8 +26,8 @@ const (
 	idlePullInterval = time.Minute // stats interval for a worker with no connections and no activity
 )
 
-// Restarts back off. A position's first restart is immediate, and each further one waits longer, until a worker has run
-// for stableUptime.
+// Restarts back off. A position's first restart is immediate, and each further restart waits longer, until a worker has
+// run for stableUptime.
 const (
 	firstDelay   = 100 * time.Millisecond
 	maxDelay     = 10 * time.Second
@@ -69,7 +69,7 @@ func (sv *Supervisor) handleExit(w *worker) {
 		vacant = s
 	}
 	wanted := vacant != nil && sv.current == w.set && !sv.closed
-	served := w.phase != starting // otherwise the code that started it reports the failure
+	served := w.phase != starting // if the worker was still starting, the code that started it reports the failure
 	sv.mu.Unlock()
 
 	if w.startLog != nil {
@@ -149,8 +149,9 @@ func (sv *Supervisor) ensureRestart(set *workerSet, index int, lived time.Durati
 	}
 }
 
-// runRestart starts a worker for a position, and retries with increasing delays. It returns when the position is filled
-// or its set is replaced. It checks the position again after each attempt, because the new worker may exit at any time.
+// runRestart starts a worker for a position, and retries with increasing delays until the position is filled or the
+// worker set is replaced. runRestart checks the position again after each attempt, because the new worker may exit at
+// any time.
 func (sv *Supervisor) runRestart(set *workerSet, index int) {
 	sv.mu.Lock()
 	s := set.positions[index]
@@ -217,15 +218,15 @@ func (sv *Supervisor) restart(set *workerSet, index int) error {
 	return nil
 }
 
-// watch pings a worker and sends it every new state, until it exits.
+// watch pings a worker and sends it every new state, until the worker exits.
 func (sv *Supervisor) watch(w *worker) {
 	sv.run(func() { sv.runPing(w) })
 	sv.run(func() { sv.runState(w) })
 }
 
-// runPing pings a worker and periodically pulls its counters, until it exits.
+// runPing pings a worker and periodically pulls its counters, until the worker exits.
 func (sv *Supervisor) runPing(w *worker) {
-	var last, next time.Time // when the counters were last pulled, and when they may be next
+	var last, next time.Time // when the counters were last pulled, and the earliest time for the next pull
 	for interval := pingInterval; ; {
 		select {
 		case <-pace.After(interval):
@@ -264,8 +265,8 @@ func (sv *Supervisor) hasConnections(w *worker) bool {
 	return w.stats.Connections > 0
 }
 
-// isHandingOver reports whether a worker is draining and not merely lingering. Its counters are then read more often,
-// to show progress.
+// isHandingOver reports whether a worker is draining and not merely lingering. Such a worker's counters are read more
+// often, to show progress.
 func (sv *Supervisor) isHandingOver(w *worker) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -278,9 +279,9 @@ func (sv *Supervisor) isDrainingWorker(w *worker) bool {
 	return w.phase == draining
 }
 
-// ping checks a worker, and returns how long the worker has been idle, or 0 if it needs frequent pings. A worker with
-// on-demand certificates always needs frequent pings, because a handshake that lacks a certificate waits until a ping
-// collects the request.
+// ping checks a worker, and returns how long the worker has been idle, or 0 if the worker needs frequent pings. A
+// worker with on-demand certificates always needs frequent pings, because a handshake that lacks a certificate waits
+// until a ping collects the certificate request.
 func (sv *Supervisor) ping(w *worker) (idle time.Duration) {
 	ctx, cancel := context.WithTimeout(sv.ctx, pingTimeout)
 	defer cancel()
@@ -327,8 +328,8 @@ const maxCertificateRequests = 1000
 // CertificateRequested signals that CertificateRequests has new domains.
 func (sv *Supervisor) CertificateRequested() <-chan struct{} { return sv.requested }
 
-// CertificateRequests returns the domains without a certificate that clients of any worker have
-// requested since the last call.
+// CertificateRequests returns the domains that have no certificate and that some client has requested since the last
+// call, on any worker.
 func (sv *Supervisor) CertificateRequests() (all []stats.CertificateRequest) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -342,8 +343,9 @@ func (sv *Supervisor) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// exitsSoon reports whether a worker whose connection has broken exits within exitTimeout. A killed process closes its
-// sockets shortly before it exits. A process that keeps running is beyond the supervisor's control.
+// exitsSoon reports whether a worker whose connection has broken exits within exitTimeout. The wait is needed because a
+// killed process closes its sockets shortly before it exits. A process that keeps running is beyond the supervisor's
+// control.
 func (w *worker) exitsSoon() bool {
 	select {
 	case <-w.exited:
@@ -400,7 +402,7 @@ func equalStuck(a, b []bool) bool {
 	return true
 }
 
-// noteUnresponsive records a failed ping. It ignores failures while the supervisor itself is stopping.
+// noteUnresponsive records a failed ping. Failures are ignored while the supervisor itself is stopping.
 func (sv *Supervisor) noteUnresponsive(w *worker, err error) {
 	if sv.ctx.Err() != nil {
 		return
@@ -430,8 +432,8 @@ func (sv *Supervisor) noteUnresponsive(w *worker, err error) {
 	}
 }
 
-// replace drains a worker that the supervisor can no longer control, and restarts its
-// position. It uses signals, not the connection.
+// replace drains a worker that the supervisor can no longer control, and restarts the worker's position. The drain is
+// requested by signal, not over the control connection.
 func (sv *Supervisor) replace(w *worker, why string) {
 	sv.mu.Lock()
 	if w.phase == draining {
@@ -448,7 +450,7 @@ func (sv *Supervisor) replace(w *worker, why string) {
 	sv.mu.Unlock()
 	sv.options.Log.Error("replacing a worker, which drains", "worker", w.name(), "pid", w.pid, "why", why)
 	w.signal(unix.SIGTERM)
-	wake(sv.reassign) // others accept on its slots meanwhile
+	wake(sv.reassign) // other workers accept on this worker's slots meanwhile
 	if vacant {
 		sv.ensureRestart(w.set, w.index, time.Since(w.started))
 		sv.limitDrain(w, sv.drainTimeout(), 0)
