@@ -11,13 +11,13 @@ import (
 	"github.com/cirque-lb/lb/internal/pace"
 )
 
-// basePercent is a worker's GOGC. It can be low because requests allocate nothing, and it keeps the garbage from TLS
-// handshakes from doubling an idle heap.
+// basePercent is a worker's GOGC. The value can be low because requests allocate nothing. A low value keeps the garbage
+// from TLS handshakes from doubling an idle heap.
 const basePercent = 50
 
 // garbageH3 is the minimum number of bytes that a worker with HTTP/3 may allocate between two garbage collections.
-// Unlike the rest of the proxy, quic-go allocates for every request and handshake. With a small heap, the collector
-// would otherwise run many times per second.
+// Unlike the rest of the proxy, quic-go allocates for every request and handshake. Without this minimum, the collector
+// would run many times per second on a small heap.
 const garbageH3 = 32 << 20
 
 // collectorInterval is how often the garbage collector's settings are updated while the server is starting or serves
@@ -32,9 +32,9 @@ type memoryUser interface {
 
 var _ memoryUser = (*proxy.Proxy)(nil)
 
-// paceCollector tunes the garbage collector until ctx ends. It sets Go's memory limit below the server's, so that the
-// collector works harder before the server starts rejecting requests. With HTTP/3 it raises GOGC while the heap is
-// small, unless the operator has set GOGC.
+// paceCollector tunes the garbage collector until ctx ends. It sets Go's memory limit below the server's limit, so that
+// the collector works harder before the server starts rejecting requests. With HTTP/3, paceCollector also raises GOGC
+// while the heap is small, unless the operator has set GOGC.
 func paceCollector(ctx context.Context, s memoryUser) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	limit, percent, fixed := int64(0), basePercent, os.Getenv("GOGC") != ""
@@ -64,8 +64,8 @@ func paceCollector(ctx context.Context, s memoryUser) {
 	}
 }
 
-// garbagePercent returns garbageH3 as a percentage of the live heap. It rounds the heap size, because each change of
-// GOGC stops all threads.
+// garbagePercent returns garbageH3 as a percentage of the live heap. The heap size is rounded so that GOGC seldom
+// changes, because each change stops all threads.
 func garbagePercent(live uint64) int {
 	const step = 4 << 20
 	return int(100 * garbageH3 / (live/step*step + step))

@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// confine restricts this process's file access (Landlock) and system calls (seccomp), before it reads any traffic. If
-// the host lacks one of the two mechanisms, the other still applies.
+// confine restricts this process's file access (Landlock) and system calls (seccomp), before the process reads any
+// traffic. If the host lacks one of the two mechanisms, the other still applies.
 func confine(g Grants) error {
-	if len(g.Exec) > 0 { // lbd's own descriptors are close-on-exec, but those inherited from a shell may not be
+	if len(g.Exec) > 0 { // lbd's own descriptors are close-on-exec, but descriptors inherited from a shell may not be
 		_ = unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)
 	}
 	resolver := saveResolver(hostsFile, resolverFile)
@@ -32,8 +32,8 @@ func confine(g Grants) error {
 	return errors.Join(err, restrictCalls(g))
 }
 
-// restrictCalls installs a seccomp filter. It lets the process use descriptors, sockets, memory and
-// threads, but neither start programs nor control other processes, unless g has Exec.
+// restrictCalls installs a seccomp filter that lets the process use descriptors, sockets, memory and threads. Unless g
+// has Exec, the process can neither start programs nor control other processes.
 func restrictCalls(g Grants) error {
 	if auditArch == 0 {
 		return fmt.Errorf("lbd has no seccomp filter for %s", runtime.GOARCH)
@@ -53,8 +53,8 @@ func restrictCalls(g Grants) error {
 	return nil
 }
 
-// Offsets in struct seccomp_data. The filter reads the low half of an argument, which is the first
-// one on amd64 and arm64. The kernel ignores the high half of the arguments that the filter checks.
+// Offsets in struct seccomp_data. The filter reads the low half of an argument, and that half comes first on amd64 and
+// arm64. The kernel ignores the high half of the arguments that the filter checks.
 const (
 	seccompNumber = 0
 	seccompArch   = 4
@@ -71,8 +71,8 @@ const (
 	hideCall   = unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)
 )
 
-// seccompFilter returns the program for the process with this pid (seccomp(2)). Since Linux 5.11,
-// the kernel skips the program for calls that it permits with any arguments.
+// seccompFilter returns the filter program for the process with this pid (seccomp(2)). Since Linux 5.11, the kernel
+// skips the program for calls that the program permits with any arguments.
 func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 	p := []unix.SockFilter{load(seccompArch), jump(unix.BPF_JEQ, auditArch, 1, 0), result(rejectCall), load(seccompNumber)}
 	on := func(call uint32, then ...unix.SockFilter) {
@@ -86,7 +86,7 @@ func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 		on(call, result(allowCall))
 	}
 	on(unix.SYS_CLONE, load(seccompArg0), jump(unix.BPF_JSET, unix.CLONE_THREAD, 0, 1), result(allowCall), result(rejectCall))
-	on(unix.SYS_CLONE3, result(hideCall)) // the filter cannot read its flags; C libraries fall back on clone
+	on(unix.SYS_CLONE3, result(hideCall)) // the filter cannot read clone3's flags; C libraries fall back on clone
 	only := func(values ...uint32) []unix.SockFilter {
 		return byArgument(seccompArg0, values, allowCall, rejectCall)
 	}
@@ -118,8 +118,8 @@ func socketOptions() []unix.SockFilter {
 	return append(p, result(allowCall))
 }
 
-// The permitted commands of fcntl(2) and ioctl(2). Others make the kernel send signals to another
-// process (F_SETOWN, FIOSETOWN, SIOCSPGRP), or control a terminal of root that receives the logs.
+// The permitted commands of fcntl(2) and ioctl(2). Other commands could make the kernel send signals to another process
+// (F_SETOWN, FIOSETOWN, SIOCSPGRP), or control root's terminal if the logs go there.
 var (
 	permittedFcntls = []uint32{
 		unix.F_GETFL, unix.F_SETFL, unix.F_GETFD, unix.F_SETFD, unix.F_DUPFD, unix.F_DUPFD_CLOEXEC, unix.F_GETLK, unix.F_SETLK,
@@ -150,7 +150,8 @@ const (
 	tcpAOInfo   = 40
 )
 
-// byArgument returns instructions that yield listed if the argument at offset equals one of values, and other if not.
+// byArgument returns instructions that compare the argument at offset with values. The verdict is `listed` if the
+// argument equals one of the values, and `other` if not.
 func byArgument(offset uint32, values []uint32, listed, other uint32) []unix.SockFilter {
 	p := []unix.SockFilter{load(offset)}
 	for i, v := range values {

@@ -10,8 +10,8 @@ import (
 )
 
 // openCrashLog makes the runtime also write crash output to the start log, a fixed-size memory file that the supervisor
-// reads after the process has exited. It returns a descriptor through which a later supervisor can open the log, or 0
-// on failure.
+// reads after the process has exited. The result is a descriptor through which a later supervisor can open the log, or
+// 0 on failure.
 func openCrashLog() int {
 	fd, err := unix.FcntlInt(os.Stderr.Fd(), unix.F_DUPFD_CLOEXEC, 10)
 	if err != nil {
@@ -22,11 +22,11 @@ func openCrashLog() int {
 		return 0
 	}
 	debug.SetTraceback("all") // include the stacks of the other loops; this writes no core file
-	return fd                 // an os.File would close it at garbage collection
+	return fd                 // an os.File would close the descriptor at garbage collection
 }
 
-// newFlightRecorder creates the memory of the flight recorder. It exists as long as any
-// process has it open. The descriptor lets supervisors open it.
+// newFlightRecorder creates the flight recorder's memory, which exists as long as any process has it open. Supervisors
+// open the memory through the returned descriptor.
 func newFlightRecorder(threads int) ([]byte, int) {
 	size := proxy.RecorderSize(threads)
 	fd, err := unix.MemfdCreate("lbd-worker-flight", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)

@@ -19,7 +19,7 @@ type datagramGroup struct {
 	steering []int // descriptors for BPF steering; if empty, the kernel's hash selects the socket
 }
 
-// setDatagrams replaces the UDP sockets of an address. Connections on the old ones drain.
+// setDatagrams replaces the UDP sockets of an address. Connections on the old sockets drain.
 func (p *process) setDatagrams(m control.Message) error {
 	var r control.DatagramRequest
 	err := json.Unmarshal(m.Body, &r)

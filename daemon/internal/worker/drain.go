@@ -6,7 +6,7 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// drainOn executes OpDrain. A supervisor also sends it to each draining worker that it adopts.
+// drainOn executes OpDrain. A supervisor also sends OpDrain to each adopted worker that is already draining.
 func (p *process) drainOn(r control.DrainRequest) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -44,8 +44,8 @@ func (p *process) beginDrain(timeout, linger time.Duration) {
 	go p.runDrain(p.overdue.C)
 }
 
-// runDrain ends the process when its drain is complete. If no supervisor is connected, as in the middle of an upgrade,
-// it waits up to byeTimeout for the next one, because the final counters would otherwise be lost.
+// runDrain ends the process when the drain is complete. If no supervisor is connected, as in the middle of an upgrade,
+// runDrain waits up to byeTimeout for the next supervisor, so that the final counters are not lost.
 func (p *process) runDrain(overdue <-chan time.Time) {
 	select {
 	case <-p.server.Done():
@@ -66,8 +66,8 @@ func (p *process) runDrain(overdue <-chan time.Time) {
 	}
 }
 
-// sendBye sends the final counters, and returns nil. If no supervisor can receive them now, it returns a channel that
-// is closed once one can.
+// sendBye sends the final counters, and returns nil. If no supervisor can receive the counters now, sendBye instead
+// returns a channel that is closed once a supervisor can.
 func (p *process) sendBye() <-chan struct{} {
 	p.executing.Lock() // send before any reply to OpDetach, after which the supervisor saves the counters
 	defer p.executing.Unlock()
@@ -82,7 +82,7 @@ func (p *process) sendBye() <-chan struct{} {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.markUnattended() // the supervisor has gone, but serve has not seen its connection close yet
+	p.markUnattended() // the supervisor has gone, but serve has not yet seen the connection close
 	return p.unattended
 }
 

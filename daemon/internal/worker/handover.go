@@ -14,16 +14,16 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// An old worker sends its connections directly to a new one, over a socket pair that the supervisor sets up. The
-// handover therefore continues if the supervisor exits. Connections travel in groups (proxy.Handover), several to a
-// batch. The sender keeps its own descriptors for a batch until the receiver replies.
+// An old worker sends its connections directly to a new worker, over a socket pair that the supervisor sets up. The
+// handover therefore continues if the supervisor exits. Connections travel in groups (proxy.Handover), and a batch
+// holds several groups. The sender keeps its own descriptors for a batch until the receiver replies.
 //
 // Two workers must never serve the same connection, because with TLS both would encrypt using the same nonces. Each
 // side acts only on what it can prove about the other:
-//   - The receiver serves a group only if it has written its whole reply, or the sender has closed the socket pair.
-//   - The sender resumes serving a group only if the reply rejects it, if it could not write the whole batch, or if the
-//     receiver has closed the pair without a complete reply. The sender closes the pair first only after it has given
-//     up the batch.
+//   - The receiver serves a group only after writing its whole reply, or after the sender has closed the socket pair.
+//   - The sender resumes serving a group only if the reply rejects the group, if the sender could not write the whole
+//     batch, or if the receiver has closed the pair without a complete reply. The sender is the first to close the pair
+//     only if it has given up the batch.
 //
 // In every other case both sides close their descriptors, and the connections end.
 
@@ -41,16 +41,17 @@ type handoverServer interface {
 // These are the operations that the sender uses.
 const (
 	opBatch   = "connections"
-	opSockets = "sockets" // carries descriptors for the next batch that do not fit into its message; gets no reply
+	opSockets = "sockets" // carries the next batch's descriptors that do not fit into the batch message; gets no reply
 )
 
-// batch carries groups of connections, each encoded by proxy.Handover.Encode. The message's descriptors are those of
-// all groups, in order. The first batch is empty, and the reply to it names the formats that the receiver can read.
+// batch carries groups of connections, each encoded by proxy.Handover.Encode. The message carries the descriptors of
+// all groups, in order. The first batch is empty, and the reply to that batch names the formats that the receiver can
+// read.
 type batch struct {
 	Connections []json.RawMessage `json:"connections"`
 }
 
-// batchReply lists the indexes of a batch's rejected entries, and the reason for the first of them.
+// batchReply lists the indexes of a batch's rejected entries, and the reason for the first rejection.
 type batchReply struct {
 	Rejected []int    `json:"rejected,omitempty"`
 	Why      string   `json:"why,omitempty"`
@@ -94,12 +95,13 @@ func (p *process) receiveConnections(m control.Message) error {
 	return nil
 }
 
-// maxGrownTable is the largest descriptor table that a receiver allocates in advance. It takes 2 MiB of kernel memory.
+// maxGrownTable is the largest descriptor table that a receiver allocates in advance. Such a table takes 2 MiB of
+// kernel memory.
 const maxGrownTable = 1 << 18
 
 // growDescriptorTable enlarges the descriptor table before the first batch arrives. Each time the kernel doubles the
-// table of a multi-threaded process, it waits for an RCU grace period of 10 ms or more, and the connections in a batch
-// would pause for that long.
+// table of a multi-threaded process, the kernel waits for an RCU grace period of 10 ms or more. If the table grew
+// during a batch, the batch's connections would pause for that long.
 func growDescriptorTable() {
 	var files unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &files) != nil {
@@ -150,8 +152,8 @@ func isClosedByPeer(err error) bool {
 	return errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET)
 }
 
-// receiveBatch returns the next batch with all its descriptors. The caller owns them, even after an error. Their number
-// is bounded only by the limit on open files.
+// receiveBatch returns the next batch with all its descriptors. The caller owns the descriptors, even after an error.
+// Only the limit on open files bounds their number.
 func receiveBatch(c pair) (control.Message, error) {
 	var fds []int
 	for {
@@ -164,8 +166,8 @@ func receiveBatch(c pair) (control.Message, error) {
 	}
 }
 
-// reserveBatch asks the server to make room for each group. It returns the accepted groups, and closes the rejected
-// ones.
+// reserveBatch asks the server to make room for each group. reserveBatch returns the accepted groups, and closes the
+// rejected groups.
 func reserveBatch(server handoverServer, b batch, fds []int) (reply batchReply, taken []*proxy.Handover) {
 	if len(b.Connections) == 0 {
 		reply.Reads = proxy.SupportedFormats.Names()

@@ -15,13 +15,13 @@ import (
 const (
 	maxBatchBytes = 4 << 20 // may be exceeded by one group, whose size proxy.Handover.Encode limits
 	replyTimeout  = 10 * time.Second
-	// peerTimeout limits the wait for a replacement receiver. It can be short, because a running supervisor notices at
-	// once when a receiver dies.
+	// peerTimeout limits the wait for a replacement receiver. The wait can be short, because a running supervisor
+	// notices at once when a receiver dies.
 	peerTimeout = 3 * time.Second
 )
 
-// connSender hands over a worker's connections. The event loops fill its queue, up to the limit that proxy.Proxy.Export
-// sets.
+// connSender hands over a worker's connections. The event loops fill the connSender's queue, up to the limit that
+// proxy.Proxy.Export sets.
 type connSender struct {
 	process *process
 	server  handoverServer
@@ -95,7 +95,7 @@ func (g *connSender) nextPeer() *control.Conn {
 	return nil
 }
 
-// serve sends batches to peer until that fails or a newer receiver arrives.
+// serve sends batches to peer until sending fails or a newer receiver arrives.
 func (g *connSender) serve(peer *control.Conn) (newer *control.Conn, err error) {
 	hello, err := exchange(peer, batch{}, nil, replyTimeout)
 	if err != nil {
@@ -121,7 +121,7 @@ func (g *connSender) serve(peer *control.Conn) (newer *control.Conn, err error) 
 	}
 }
 
-// enqueue queues a group for sending, or gives it back if there is no receiver. The event loops call it.
+// enqueue queues a group for sending, or gives the group back if there is no receiver. The event loops call enqueue.
 func (g *connSender) enqueue(h *proxy.Handover) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -160,7 +160,7 @@ func (g *connSender) nextBatch(reads proxy.Formats) (all []*proxy.Handover, b ba
 	for size := 0; len(waiting) > 0 && size < maxBatchBytes; waiting = waiting[1:] {
 		h := waiting[0]
 		text, err := h.Encode(reads)
-		if err != nil { // it is too large, or was detached for the previous receiver
+		if err != nil { // the group is too large, or was detached for the previous receiver
 			g.process.log.Warn("cannot encode a group of connections, which stays in the old worker", "clients", len(h.Clients), "err", err)
 			g.server.Reclaim(h, true)
 			continue
@@ -204,8 +204,8 @@ func (g *connSender) send(peer *control.Conn, all []*proxy.Handover, b batch, ti
 	return err
 }
 
-// exchange sends a batch and returns the reply. After any error other than errInDoubt, it is certain that the receiver
-// does not serve the batch.
+// exchange sends a batch and returns the reply. After any error other than errInDoubt, the receiver certainly does not
+// serve the batch.
 func exchange(peer *control.Conn, b batch, fds []int, timeout time.Duration) (reply batchReply, err error) {
 	for ; len(fds) > control.MaxFDs; fds = fds[control.MaxFDs:] {
 		if err := peer.Send(control.Message{ID: 1, Op: opSockets}, nil, fds[:control.MaxFDs]); err != nil {

@@ -19,13 +19,13 @@ const (
 )
 
 // heartbeat is shared memory that holds the last time at which an event loop ran, in monotonic ns. All workers write to
-// it.
+// this memory.
 type heartbeat struct {
 	memory []byte
 	word   *uint64
 }
 
-// mapHeartbeat maps the heartbeat array, and starts runHeartbeat or switches it to the new mapping.
+// mapHeartbeat maps the heartbeat array. It starts runHeartbeat, or switches a running runHeartbeat to the new mapping.
 func (p *process) mapHeartbeat(fds []int) error {
 	if len(fds) != 1 {
 		return fmt.Errorf("%d descriptors for a heartbeat page; expected 1", len(fds))
@@ -34,8 +34,8 @@ func (p *process) mapHeartbeat(fds []int) error {
 	if err != nil {
 		return fmt.Errorf("map the heartbeat page: %w", err)
 	}
-	// The previous array stays mapped, because the writer may be using it. That costs a
-	// page per supervisor.
+	// The previous array stays mapped, because the writer may be using it. The stale mappings cost one page per
+	// supervisor.
 	if p.heartbeat.Swap(&heartbeat{memory, (*uint64)(unsafe.Pointer(&memory[0]))}) == nil {
 		go p.runHeartbeat()
 	}

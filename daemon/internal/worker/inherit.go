@@ -14,8 +14,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// controlListener opens the listening socket that the supervisor passed. It calls listen(2) again, so that clients see
-// this worker as their peer: the kernel reports the last process that called listen.
+// controlListener opens the listening socket that the supervisor passed. The kernel tells clients that their peer is
+// the last process that called listen(2), so controlListener calls listen again to make this worker the peer.
 func controlListener() (*net.UnixListener, error) {
 	unix.CloseOnExec(control.FDControl)
 	if err := unix.Listen(control.FDControl, 16); err != nil {
@@ -56,8 +56,8 @@ func inheritedDisks() (disks []proxy.CacheDisk, description string) {
 	return disks, description
 }
 
-// inheritedLimits returns the shared rate limit memory that the supervisor passed to this process, and its descriptor.
-// The file is nil if there is none.
+// inheritedLimits returns the shared rate limit memory that the supervisor passed to this process, and the memory's
+// descriptor. The file is nil if the supervisor passed no such memory.
 func inheritedLimits() (*os.File, int) {
 	fd, err := strconv.Atoi(os.Getenv(control.LimitsVariable))
 	os.Unsetenv(control.LimitsVariable)

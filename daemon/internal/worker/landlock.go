@@ -91,7 +91,7 @@ func restrictFiles(abi int, g Grants) error {
 // errCgo means that neither the kernel nor the Go runtime can apply Landlock to all threads.
 var errCgo = errors.New("before Linux 7.0, it needs a build with CGO_ENABLED=0")
 
-// permit adds a rule for a file, or for everything below a directory. It skips a path that it cannot open.
+// permit adds a rule for a file, or for everything below a directory. A path that cannot be opened is skipped.
 func permit(rules uintptr, path string, rights uint64) error {
 	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {

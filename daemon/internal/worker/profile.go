@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// maxProfile limits a profile's size in bytes, so that it fits into a message.
+// maxProfile limits a profile's size in bytes, so that the profile fits into a message.
 const maxProfile = 16 << 20
 
 // runProfile records a profile and replies.

@@ -22,7 +22,7 @@ import (
 // handle executes one request from the supervisor. Configurations are built and profiles recorded in the background, so
 // that pings still get replies.
 func (p *process) handle(c *control.Conn, m control.Message) {
-	if m.Fault != nil { // the kernel dropped some of its descriptors
+	if m.Fault != nil { // the kernel dropped some of the message's descriptors
 		p.answer(c, m, nil, nil, m.Fault.Err())
 		return
 	}
@@ -49,7 +49,7 @@ func (p *process) handle(c *control.Conn, m control.Message) {
 func (p *process) runPrepare(c *control.Conn, m control.Message) {
 	fds := m.Fds
 	err := decodeAndRun(m, func(d control.PackedConfig) error {
-		fds = nil // unpack owns them
+		fds = nil // unpack owns the descriptors
 		return p.prepare(c, d, m.Fds)
 	})
 	control.CloseAll(fds)
@@ -72,7 +72,7 @@ func (p *process) answer(c *control.Conn, m control.Message, body any, fds []int
 	_ = c.Send(reply, body, fds) // the reader of the connection handles an error
 }
 
-// execute executes a request. It takes ownership of its descriptors.
+// execute executes a request, and takes ownership of the request's descriptors.
 func (p *process) execute(m control.Message) (body any, fds []int, err error) {
 	if m.Op != control.OpListen && m.Op != control.OpDatagrams {
 		defer control.CloseAll(m.Fds)
@@ -232,8 +232,8 @@ func (p *process) prepare(by *control.Conn, d control.PackedConfig, fds []int) e
 	return nil
 }
 
-// parse parses a configuration. It reuses the running one if the text is the same and only files differ, such as the
-// list of discovered backends.
+// parse parses a configuration. It reuses the running configuration if the text is the same and only files differ, such
+// as the list of discovered backends.
 func (p *process) parse(d control.PackedConfig) (*config.Config, error) {
 	p.mu.Lock()
 	same := p.serving != nil && p.serving.File == d.File && bytes.Equal(p.serving.Text, d.Text)
@@ -348,8 +348,8 @@ func (p *process) updateAccepting() error {
 	return p.sockets.acceptOn(p.server, want)
 }
 
-// acceptedSlots maps each slot on which this worker should accept to its thread. These are the assigned slots, or all
-// slots if the worker has lost its supervisor.
+// acceptedSlots maps each slot on which this worker should accept to the accepting thread. The map holds the assigned
+// slots, or all slots if the worker has lost its supervisor.
 func (p *process) acceptedSlots() map[int]int {
 	out := map[int]int{}
 	if p.draining || !p.active {

@@ -50,7 +50,8 @@ func saveResolver(hostsPath, configPath string) *savedResolver {
 	return r
 }
 
-// dial implements net.Resolver.Dial. Once access to one of the files is lost, r answers the queries itself.
+// dial implements net.Resolver.Dial. Once the worker has lost access to hostsFile or resolverFile, r answers the
+// queries itself.
 func (r *savedResolver) dial(ctx context.Context, network, server string) (net.Conn, error) {
 	if !slices.ContainsFunc(r.paths, isDenied) {
 		return new(net.Dialer).DialContext(ctx, network, server)

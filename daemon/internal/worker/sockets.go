@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/daemon/internal/control"
 )
 
-// socketStore holds a worker's listening sockets. It has a duplicate of each of the node's sockets, and a second
-// duplicate of those on which an event loop accepts.
+// socketStore holds a worker's listening sockets. The store has a duplicate of each of the node's sockets, and a second
+// duplicate of each socket on which an event loop accepts.
 type socketStore struct {
 	stored    map[control.SocketName]int
 	running   map[control.SocketName]accepting
@@ -50,7 +50,7 @@ func (s *socketStore) drop(server Server, name control.SocketName) {
 	}
 }
 
-// closeAll closes the stored sockets. The proxy closes those that loops accept on.
+// closeAll closes the stored sockets. The proxy closes the sockets on which event loops accept.
 func (s *socketStore) closeAll() {
 	clear(s.running)
 	for name, fd := range s.stored {
@@ -88,7 +88,7 @@ func (s *socketStore) wanted(threads map[int]int) map[control.SocketName]accepti
 	return out
 }
 
-// acceptOn starts accepting on the new sockets in want, and then stops accepting on those that are not in it.
+// acceptOn starts accepting on the new sockets in want, and then stops accepting on the sockets that are not in want.
 func (s *socketStore) acceptOn(server Server, want map[control.SocketName]accepting) error {
 	var errs []error
 	var stop []accepting

@@ -1,9 +1,9 @@
-// Package worker serves clients in a process of its own, so that a crash or an exploit in the proxy does not take
-// the node with it. It runs the proxy, and executes the requests of a supervisor (requests.go).
+// Package worker serves clients in a separate process, so that a crash or an exploit in the proxy does not bring down
+// the node. A worker runs the proxy, and executes the requests of a supervisor (requests.go).
 //
-// It parses all traffic, so it has no privileges, binds no listening socket, and restricts its files and system
-// calls before it reads a byte (confine.go). It shares only packages control and privilege with the supervisor.
-// Start at Program.Main.
+// A worker parses all traffic, so it has no privileges and binds no listening socket. It also restricts its own file
+// access and system calls before reading a byte (confine.go). The only packages shared with the supervisor are control
+// and privilege. Start at Program.Main.
 package worker
 
 import (
@@ -37,10 +37,9 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Server is the proxy that a worker process runs. proxy.Proxy has these methods, and documents
-// them.
+// Server is the proxy that a worker process runs. The methods are implemented and documented by proxy.Proxy.
 type Server interface {
-	// Prepare builds a configuration; commit switches to it.
+	// Prepare builds a configuration, and returns a function that switches to that configuration.
 	Prepare(generation uint64, c *config.Config, files map[string][]byte) (commit func(), err error)
 	SetState(state.State)
 	SetTicketKeys([][32]byte) error
@@ -102,7 +101,7 @@ type arguments struct {
 	cache                                 int      // descriptor of the cache's memory
 	disks                                 string   // the cache disks' timeouts, as in control.DisksVariable
 	limits                                int      // descriptor of the memory for limits
-	folders                               []string // directories from which it may serve files
+	folders                               []string // directories from which the worker may serve files
 	unconfined                            string   // the error from confine, if any
 }
 
@@ -126,27 +125,27 @@ type process struct {
 
 	preparing sync.Mutex // one configuration is built at a time
 	profiling sync.Mutex // one profile is recorded at a time
-	executing sync.Mutex // serialises requests, and excludes them while the supervisor changes
+	executing sync.Mutex // serialises requests, and keeps them from running while the supervisor changes
 
 	heartbeat atomic.Pointer[heartbeat] // where to record that the event loops run
 
 	mu            sync.Mutex    // guards the fields below
 	supervisor    *control.Conn // nil while none is connected
 	detaching     bool          // the supervisor has announced that it will disconnect
-	orphaned      bool          // the supervisor has gone, and no other one has connected yet
+	orphaned      bool          // the supervisor has gone, and no new supervisor has connected yet
 	active        bool          // a supervisor has assigned slots to the worker
 	draining      bool          // the worker drains
-	sender        *connSender   // hands live connections to a new worker; nil unless that is in progress
+	sender        *connSender   // hands live connections to a new worker; nil unless a handover is in progress
 	drain         time.Duration
 	drainDeadline time.Time     // the drain deadline
-	overdue       *time.Timer   // fires exitGrace after end
-	unattended    chan struct{} // closed when the next supervisor adopts the worker; nil while it has one
-	terminated    bool          // it has received SIGTERM
+	overdue       *time.Timer   // fires exitGrace after drainDeadline
+	unattended    chan struct{} // closed when the next supervisor adopts the worker; nil while a supervisor is attached
+	terminated    bool          // the worker has received SIGTERM
 	sockets       socketStore
 	assigned      []control.SlotThread
 	datagrams     map[netip.AddrPort]datagramGroup // keyed by configured address
 	serving       *control.PackedConfig
-	config        *config.Config // the parsed form of serving
+	config        *config.Config // the parsed form of the field serving
 	built         *built
 }
 
@@ -164,7 +163,8 @@ func (pr Program) Main(args []string) int {
 		fmt.Fprintln(os.Stderr, "lbd worker is started by lbd run:", err)
 		return 2
 	}
-	// Discard these signals. signal.Ignore would also make any program that the worker starts ignore them.
+	// Discard these signals. signal.Ignore is not used, because programs that the worker starts would then ignore the
+	// signals too.
 	signal.Notify(make(chan os.Signal, 1), unix.SIGINT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGPIPE)
 	term := make(chan os.Signal, 2)
 	signal.Notify(term, unix.SIGTERM)
@@ -181,7 +181,7 @@ func (pr Program) Main(args []string) int {
 		return 1
 	}
 	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders) // added after Check, since a missing folder must not prevent the start
-	if err := confine(pr.Grants); err != nil {                 // an old unit or a kernel may lack a mechanism; the status shows it
+	if err := confine(pr.Grants); err != nil {                 // an old unit or a kernel may lack a mechanism; the status shows the error
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()
@@ -305,8 +305,7 @@ func (p *process) drainTimeout() time.Duration {
 	return p.drain
 }
 
-// flush lets the server write the output that it has buffered. A blocked disk or collector does
-// not prevent the exit.
+// flush lets the server write its buffered output. A blocked disk or collector does not prevent the exit.
 func (p *process) flush() {
 	flushed := make(chan struct{})
 	go func() {
@@ -344,7 +343,7 @@ func (p *process) runControl(l *net.UnixListener) {
 	}
 }
 
-// serve executes the requests of one supervisor until it disconnects.
+// serve executes one supervisor's requests until that supervisor disconnects.
 func (p *process) serve(c *control.Conn, greeted func()) {
 	err := p.handshake(c)
 	greeted()
