@@ -16,8 +16,8 @@ type statusError struct {
 	status int
 }
 
-// withRequest adds the request of an HTTP or gRPC check to its failure. It omits the query and the values of the headers,
-// because they may be credentials.
+// withRequest adds the request of an HTTP or gRPC check to the check's error. The query and the header values are
+// omitted, because they may be credentials.
 func (t Target) withRequest(err error) error {
 	var request string
 	switch c := t.Check; {
@@ -33,8 +33,8 @@ func (t Target) withRequest(err error) error {
 	return fmt.Errorf("%w (sent %s with %s)", err, request, strings.Join(headers, ", "))
 }
 
-// fixFor returns advice if a failure suggests that the backend works but the check addresses it wrongly. Otherwise it
-// returns "".
+// fixFor returns advice if a failure suggests that the backend works, and that the check merely addresses the backend
+// wrongly. For other failures, the result is "".
 func (t Target) fixFor(err error) string {
 	var response statusError
 	isSocket := strings.HasPrefix(t.address(), "unix:")

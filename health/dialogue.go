@@ -12,7 +12,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// steps returns the dialogue of a tcp check, which is empty if the check only connects.
+// steps returns the dialogue of a tcp check. The dialogue is empty if the check only connects.
 func (t Target) steps() []config.CheckStep {
 	if c := t.Check; c.Send != "" || c.Receive != "" {
 		return []config.CheckStep{{Send: c.Send, Receive: c.Receive}}
@@ -20,8 +20,8 @@ func (t Target) steps() []config.CheckStep {
 	return t.Check.Steps
 }
 
-// probeSteps performs the dialogue of a check. Its result quotes neither the check's data nor the backend's response,
-// because either may contain a password, and all users of the host can read results.
+// probeSteps performs the dialogue of a check. The result quotes neither the check's data nor the backend's response,
+// because either may contain a password and all users of the host can read results.
 func probeSteps(conn net.Conn, t Target) (detail string, err error) {
 	detail = "sent"
 	var unread []byte

@@ -2,9 +2,9 @@ package health
 
 import "syscall"
 
-// halfOpen is a net.Dialer.Control function. It delays the last ACK of the TCP handshake, so that Close sends an RST
-// first. The server program then never sees the connection, so it logs nothing and counts no failed handshake. That
-// matters because MySQL and MariaDB block a host after 100 failed handshakes.
+// halfOpen is a net.Dialer.Control function that delays the last ACK of the TCP handshake, so that Close sends an RST
+// first. The server program then never sees the connection, so the server logs nothing and counts no failed handshake.
+// The count matters because MySQL and MariaDB block a host after 100 failed handshakes.
 func halfOpen(_, _ string, c syscall.RawConn) error {
 	return c.Control(func(fd uintptr) { // the probe also works without these options
 		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_DEFER_ACCEPT, 1)

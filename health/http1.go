@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 )
 
-// response is the response of a backend to a check. Package l7 reads responses with the
-// same parsers, so a check fails if lbd would reject the response to a request.
+// response is a backend's response to a check. Checks use the same parsers as package l7, so a response that lbd would
+// reject in real traffic also fails the check.
 type response struct {
 	status     int
 	grpcStatus string
@@ -21,7 +21,7 @@ type response struct {
 	bodyErr    error  // nil if the body is complete, or longer than maxBody
 }
 
-// maxInterim bounds the interim responses before the final one, in bytes.
+// maxInterim bounds the total size of the interim responses before the final response, in bytes.
 const maxInterim = 64 << 10
 
 var (
@@ -54,8 +54,7 @@ func requestHTTP1(conn net.Conn, t Target) (*response, error) {
 	return res, nil
 }
 
-// readHead reads the head of the final response and returns the bytes that were read
-// after it.
+// readHead reads the head of the final response, and returns any bytes that were read beyond the head.
 func readHead(conn io.Reader, head *h1.Response, method string, limits *h1.Limits) (rest []byte, err error) {
 	var in []byte
 	for interim := 0; ; { // bytes of interim responses
@@ -91,9 +90,8 @@ func readMore(conn io.Reader, in []byte) ([]byte, error) {
 	return in[:len(in)+n], err
 }
 
-// readBody reads up to maxBody bytes of the body. That is necessary even if the check
-// does not use them: closing a connection with unread data resets it, and the backend
-// would log an error.
+// readBody reads up to maxBody bytes of the body, even if the check does not use the body. Closing a connection with
+// unread data would reset the connection, and the backend would log an error.
 func (r *response) readBody(conn io.Reader, head *h1.Response, rest []byte, limits *h1.Limits) {
 	if head.Framing == h1.None {
 		return

@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 )
 
-// call is an HTTP/2 connection with a single request. It implements h2.Handler.
+// call is an HTTP/2 connection with a single request. The type implements h2.Handler.
 type call struct {
 	conn     *h2.Conn
 	response response
@@ -122,8 +122,8 @@ func (c *call) Trailers(_ *h2.Stream, fields []h2.Field) {
 	c.finished = true
 }
 
-// setGRPCStatus stores the status of a gRPC call, which is in the trailers or, without a
-// body, in the head.
+// setGRPCStatus stores the status of a gRPC call. The status is in the trailers, or in the head if the response has no
+// body.
 func (c *call) setGRPCStatus(fields []h2.Field) {
 	for _, f := range fields {
 		switch f.Name {
@@ -145,5 +145,5 @@ func (c *call) Closed(_ *h2.Stream, err error) {
 // StreamWritable implements h2.Handler.
 func (c *call) StreamWritable(*h2.Stream) {}
 
-// Refused implements h2.Handler. Only servers need it.
+// Refused implements h2.Handler. Only servers need this method.
 func (c *call) Refused(uint32, *h2.Head, *h2.StreamError) {}

@@ -1,8 +1,8 @@
-// Package health finds failed backends before clients do, by active health checks. One lost probe must not remove
-// a backend, and a large cluster must not flood it with probes.
+// Package health uses active health checks to find failed backends before clients do. One lost probe must not remove a
+// backend, and a large cluster must not flood a backend with probes.
 //
-// A Monitor probes each target at intervals. It reports a change after `rise` consecutive successes or `fall`
-// consecutive failures. A reload resets a target's results only if its pool, address or check changes.
+// A Monitor probes each target at intervals, and reports a change after `rise` consecutive successes or `fall`
+// consecutive failures. A reload resets a target's results only if the target's pool, address or check changes.
 //
 // Start reading at Monitor.Run. state.go decides when health changes, and probe.go runs the probes, with dialogue.go
 // and udp.go for protocols other than HTTP. refusal.go recognises a busy backend, and share.go exchanges results within
@@ -44,12 +44,12 @@ import (
 // Target is one backend to probe.
 type Target struct {
 	ID lb.BackendID
-	// Name is the host name and port that resolved to the address, or "". It is used for TLS and the Host header.
+	// Name is the host name and port that resolved to the address, or "". Name is used for TLS and the Host header.
 	Name     string
 	IPv6     netip.Addr          // see config.Backend
 	Check    config.Check        // this backend's check with defaults applied; see config.Check.For
 	Protocol config.PoolProtocol // the pool's protocol; "" means HTTP/1.1
-	TLS      *tls.Config         // encrypts the connections to the backend, unless it is nil
+	TLS      *tls.Config         // if not nil, encrypts the connections to the backend
 	Proxy    bool                // connections begin with a PROXY header
 	ProxyV1  bool                // use version 1 of the PROXY header
 	Bind     netip.Addr          // source address; if zero, the kernel chooses
@@ -85,24 +85,25 @@ const (
 
 // Options configures a Monitor. The zero value is usable.
 type Options struct {
-	// Changed is called for each change, in order and one at a time. Probes continue meanwhile, and it may call the
-	// Monitor's methods. If it is nil, changes are not reported.
+	// Changed is called for each change, in order and one at a time. Probes continue during the call, and Changed may
+	// call the Monitor's methods. If Changed is nil, changes are not reported.
 	Changed   func(Change)
 	MaxProbes int // limit on concurrent probes; default 256
 	// Served reports whether a backend has recently answered a real request with a status that the check expects. The
-	// Monitor uses it to distinguish a full accept queue from a dead host. It may block for a second, and may be nil.
+	// Monitor uses the result to distinguish a full accept queue from a dead host. Served may block for a second, and
+	// may be nil.
 	Served func(id lb.BackendID, within time.Duration) bool
-	// Excluded reports whether an operator keeps traffic away from a backend. It must not block or call the Monitor. If
-	// it is nil, no backend is excluded.
+	// Excluded reports whether an operator keeps traffic away from a backend. Excluded must not block or call the
+	// Monitor. If Excluded is nil, no backend is excluded.
 	Excluded func(lb.BackendID) bool
 	// Funcs holds the custom checks, keyed by the name that a check gives in Func.
 	Funcs map[string]func(ctx context.Context, address string) error
-	// Dial opens a probe's connection. If it is nil, an ordinary socket is used.
+	// Dial opens a probe's connection. If Dial is nil, an ordinary socket is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// AsWorker runs connect with the permissions of the worker processes, so that a Unix socket which they cannot open
-	// also fails its check. If it is nil, probes use this process's permissions.
+	// AsWorker runs connect with the permissions of the worker processes, so that the check also fails on a Unix socket
+	// that the workers cannot open. If AsWorker is nil, probes use this process's permissions.
 	AsWorker func(connect func() error) error
-	// ProbePath probes a Target.Path until ctx ends. It is required if a target has one.
+	// ProbePath probes a Target.Path until ctx ends. ProbePath is required if any target has a Path.
 	ProbePath func(ctx context.Context, path steering.BackendPath) (detail string, err error)
 	// DialPath opens a flow for a udp or dns check along a service's path to the backend. via describes that path. The
 	// flow ends with ctx. If DialPath is nil, or returns neither a flow nor an error, the check goes directly to the
@@ -125,7 +126,7 @@ type Monitor struct {
 	byPool  map[string][]*target
 	ignored map[lb.BackendID]bool      // see Ignore
 	failing map[lb.BackendID]lb.Health // the targets that are down or busy
-	up      upSets                     // cache for Results; any change in a pool deletes its entry
+	up      upSets                     // cache for Results; any change in a pool deletes the pool's entry
 	due     schedule
 	changes []Change // not reported yet, at most maxPendingChanges
 
@@ -134,8 +135,8 @@ type Monitor struct {
 	recent  bool                 // see Restore
 }
 
-// key identifies a target's state across updates. Its hash must stay the same between versions of lbd, so a new field
-// in config.Check needs json:",omitzero".
+// key identifies a target's state across updates. A key's hash must stay the same between versions of lbd, so a new
+// field in config.Check needs json:",omitzero".
 type key struct {
 	id    lb.BackendID
 	check string
@@ -146,12 +147,13 @@ func (t Target) key() key {
 	if t.isPath() {
 		return key{t.ID, fmt.Sprint(t.Path.VIP, t.Path.Forward, c.Interval, c.Fast, c.Timeout, c.Rise, c.Fall)}
 	}
-	text, _ := json.Marshal(withoutSecrets(c)) // cannot fail; unlike fmt, it follows pointers
+	text, _ := json.Marshal(withoutSecrets(c)) // cannot fail; unlike fmt, json follows pointers
 	return key{t.ID, string(text)}
 }
 
-// withoutSecrets clears the values that may be credentials. Key hashes are gossiped and saved to disk, where they would
-// let a reader test password guesses. Clearing them also lets a backend keep its state when a credential is replaced.
+// withoutSecrets clears the values that may be credentials. Key hashes are gossiped and saved to disk, so a hash that
+// covered a password would let a reader test guesses. Clearing the values also lets a backend keep its state when a
+// credential is replaced.
 func withoutSecrets(c config.Check) config.Check {
 	c.Headers, c.Send, c.Steps = nil, "", slices.Clone(c.Steps)
 	for i := range c.Steps {
@@ -171,8 +173,7 @@ func withoutSecrets(c config.Check) config.Check {
 	return c
 }
 
-// target is a backend with its state. While this node probes it, it is either scheduled
-// or in flight.
+// target is a backend with its state. While this node probes a target, the target is either scheduled or in flight.
 type target struct {
 	Target
 	key       key
@@ -182,17 +183,17 @@ type target struct {
 	removed   bool // an update has removed the target
 
 	assigned      bool     // this node is one of the probers
-	probing       bool     // this node probes it, because it is assigned or no prober has a result
+	probing       bool     // this node probes the target, because the node is assigned or no prober has a result
 	scheduled     bool     // in Monitor.due
-	probers       []string // the nodes that probe it, or nil if all nodes do
+	probers       []string // the nodes that probe the target, or nil if all nodes do
 	formerProbers []string // the probers before the list of nodes last changed
 	peers         peerResults
 	fastProbes    int // number of further probes at the short interval
-	extraProbes   int // extra probes to send with the next one; see lostProbes
+	extraProbes   int // extra probes to send with the next probe; see lostProbes
 
-	passedEarlier bool      // it was up or busy before a restart, or with its previous check
+	passedEarlier bool      // the backend was up or busy before a restart, or under its previous check
 	refusedAt     time.Time // start of the last probe that found the port closed
-	relievedAt    time.Time // when it went silent while other backends took its traffic, or zero
+	relievedAt    time.Time // when the backend went silent while others took its traffic, or zero
 
 	state   state
 	since   time.Time
@@ -238,7 +239,8 @@ func New(o Options) *Monitor {
 // probe.
 func (m *Monitor) Update(targets []Target) { m.UpdateExcept(targets, nil) }
 
-// UpdateExcept is like Update, but leaves the pools in unchanged as they are. targets must not include their backends.
+// UpdateExcept is like Update, but does not touch the pools listed in unchanged. targets must not include the backends
+// of those pools.
 func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -256,7 +258,7 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 		if h := t.state.health; h == lb.Up || h == lb.Busy || h == lb.Unknown && t.passedEarlier {
 			passed[t.ID] = true
 		}
-		t.removed = true // unless list finds it again
+		t.removed = true // cleared if list finds the target again
 		delete(m.failing, t.ID)
 	}
 	listed := m.list(targets, passed)
@@ -273,14 +275,14 @@ func (m *Monitor) UpdateExcept(targets []Target, unchanged map[string]bool) {
 	m.applyPeerResults(slices.Values(listed))
 }
 
-// list finds or creates the state of each target, and adds it to its pool. passed supplies target.passedEarlier for new
-// targets.
+// list finds or creates the state of each target, and adds the target to its pool. The map passed supplies
+// target.passedEarlier for new targets.
 func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target {
 	listed := make([]*target, 0, len(targets))
 	var k key
 	for i := range targets {
 		want := &targets[i]
-		// comparing with the previous check is much faster than computing its key
+		// Comparing a check with the previous target's check is much faster than computing a key.
 		if i == 0 || want.isPath() || targets[i-1].isPath() || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) {
 			k = want.key()
 		}
@@ -295,7 +297,7 @@ func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target
 				t.state, t.since, t.reason = state{health: h, ok: h == lb.Up}, time.Now(), "result from before the restart"
 			}
 			m.targets[k] = t
-		case !t.removed: // it is listed twice
+		case !t.removed: // the target is listed twice
 			continue
 		}
 		t.Target, t.removed = *want, false
@@ -333,7 +335,7 @@ func (m *Monitor) pruneSchedule() {
 	m.reschedule()
 }
 
-// Run probes the targets until ctx ends. It waits for the probes in progress before it returns.
+// Run probes the targets until ctx ends, and waits for the probes in progress before returning.
 func (m *Monitor) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -365,8 +367,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 	}
 }
 
-// nextDue removes the first target from the schedule if it is due. Otherwise it returns
-// how long to wait.
+// nextDue removes the first target from the schedule if that target is due. Otherwise nextDue returns how long to wait.
 func (m *Monitor) nextDue(now time.Time) (t *target, wait time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -439,7 +440,7 @@ func (m *Monitor) addResult(t *target, r api.CheckResult) {
 	}
 }
 
-// noteChange records that the target has left the state from.
+// noteChange records a change of the target's health. The argument from is the previous health.
 func (t *target) noteChange(from lb.Health, reason string) {
 	t.upSince = time.Time{}
 	if from == lb.Up {
@@ -448,8 +449,8 @@ func (t *target) noteChange(from lb.Health, reason string) {
 	t.since, t.reason = time.Now(), reason
 }
 
-// interval returns the time between probes. It is shortened after Suspect, and while the latest results contradict the
-// target's state, so that a change is confirmed quickly.
+// interval returns the time between probes. That time is shorter after Suspect, and while the latest results contradict
+// the target's state, so that a change is confirmed quickly.
 func (t *target) interval() time.Duration {
 	if t.fastProbes == 0 && !t.state.isContradicted() {
 		return t.Check.Interval
@@ -473,8 +474,8 @@ func (m *Monitor) queueChange(c Change) {
 	signal(m.hasChanges)
 }
 
-// spread shortens an interval by up to 10 %, so that the probes of many targets do not coincide. It never lengthens the
-// interval, because a failure must be detected within fall x interval + timeout.
+// spread shortens an interval by up to 10 %, so that the probes of many targets do not coincide. The interval is never
+// lengthened, because a failure must be detected within fall x interval + timeout.
 func spread(interval time.Duration) time.Duration {
 	return interval - rand.N(max(interval/10, 1))
 }

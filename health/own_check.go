@@ -34,7 +34,7 @@ func (o *ownChecks) probe(ctx context.Context, t Target) (detail string, err err
 	}
 }
 
-// call runs the check. It reduces any error to one short line, because the text is shown in tables and sent to other
+// call runs the check, and reduces any error to one short line, because the text is shown in tables and sent to other
 // nodes.
 func (o *ownChecks) call(ctx context.Context, t Target) (err error) {
 	defer func() {

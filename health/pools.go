@@ -13,24 +13,24 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks of a lost one. A few suffice in
-// the first case, because one success shows that the pool is reachable. A pool is confirmed as lost only if all probes
-// fail.
+// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks backends of a lost pool. A few
+// probes suffice for a reachable pool, because one success shows that the pool is reachable. A pool is confirmed as
+// lost only if all probes fail.
 const maxRechecks, maxLostRechecks = 3, 32
 
 // Recheck tests a lost pool with about lostProbes probes, started extraEvery apart. If a pool or a link drops 60 % of
 // the SYNs, three probes in a row often fail, but 24 all fail only once in 200 000 times.
 const lostProbes, extraEvery = 24, 10 * time.Millisecond
 
-// Ignore sets the backends that LostPools, LastSuccess and Recheck disregard because they get no requests. The Monitor
-// keeps the map.
+// Ignore sets the backends that get no requests, so that LostPools, LastSuccess and Recheck disregard those backends.
+// The Monitor keeps the map.
 func (m *Monitor) Ignore(backends map[lb.BackendID]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.ignored = backends
 }
 
-// counted returns the targets of a pool that Ignore does not list.
+// counted returns a pool's targets, except the targets passed to Ignore.
 func (m *Monitor) counted(pool string) []*target {
 	if len(m.ignored) == 0 {
 		return m.byPool[pool]
@@ -38,9 +38,9 @@ func (m *Monitor) counted(pool string) []*target {
 	return slices.DeleteFunc(slices.Clone(m.byPool[pool]), func(t *target) bool { return m.ignored[t.ID] })
 }
 
-// LostPools returns the pools whose backends are all down and were unreachable in their last probes. It maps each pool
-// to the start time of the oldest of those probes. If this process has not probed a backend yet, the time of its last
-// health change is used instead.
+// LostPools returns the pools whose backends are all down and were unreachable in their last probes. Each pool maps to
+// the start time of the oldest of those probes. If this process has not probed a backend yet, the time of the backend's
+// last health change is used instead.
 func (m *Monitor) LostPools() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -67,9 +67,9 @@ func allFail(targets []*target) bool {
 	return !slices.ContainsFunc(targets, func(t *target) bool { return !t.isLost() })
 }
 
-// isLost reports whether the backend is down in a way that a fault on this node could explain. That excludes a backend
-// that replies, even with a 503, because any reply shows that the network works. It also excludes an overloaded
-// backend, which rejects checks from all nodes at random, so that a peer's success proves nothing about this node.
+// isLost reports whether the backend is down in a way that a fault on this node could explain. A backend that replies
+// is not lost, even with a 503, because any reply shows that the network works. An overloaded backend is not lost
+// either. Such a backend rejects checks from all nodes at random, so a peer's success proves nothing about this node.
 func (t *target) isLost() bool {
 	recent := t.results[:min(len(t.results), max(t.Check.Fall, 1))]
 	return t.state.health == lb.Down && !slices.ContainsFunc(recent, hasReached)
@@ -77,8 +77,8 @@ func (t *target) isLost() bool {
 
 func hasReached(r api.CheckResult) bool { return r.OK || r.Reached }
 
-// LastSuccess returns the start time of this node's latest successful probe in a pool. It ignores backends that are
-// down, or that any recent probe failed to reach. It returns the zero time if no backend is left.
+// LastSuccess returns the start time of this node's latest successful probe in a pool. A backend is ignored if it is
+// down, or if any recent probe failed to reach it. The result is the zero time if all backends are ignored.
 func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -91,8 +91,8 @@ func (m *Monitor) LastSuccess(pool string) (newest time.Time) {
 	return newest
 }
 
-// Recheck immediately probes a few of a pool's backends. It chooses among those that this node finds up or, if the pool
-// is lost, among all that it probes.
+// Recheck immediately probes a few of a pool's backends. They are chosen among the backends that this node finds up. If
+// the pool is lost, they are chosen among all backends that this node probes.
 func (m *Monitor) Recheck(pool string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -112,8 +112,8 @@ func (m *Monitor) Recheck(pool string) {
 	}
 }
 
-// startExtraProbes starts probes that do not count towards the backend's health. The returned function waits for them,
-// and reports whether any reached the backend.
+// startExtraProbes starts probes that do not count towards the backend's health. The returned function waits for these
+// probes, and reports whether any reached the backend.
 func (m *Monitor) startExtraProbes(ctx context.Context, t Target, count int) (anyReached func() bool) {
 	var probes sync.WaitGroup
 	var reached atomic.Bool
@@ -139,8 +139,8 @@ func cameFromBackend(err error, refusal api.Refusal) bool {
 	return errors.As(err, new(connectedError)) || refusal != 0 && refusal != api.NotProbed
 }
 
-// passes reports whether the backend is up and this node's last probe really reached it. A path that needs no probe
-// counts as up, but proves nothing about the network.
+// passes reports whether the backend is up and this node's last probe really reached the backend. A path that needs no
+// probe counts as up, but proves nothing about the network.
 func (t *target) passes() bool {
 	if !t.probing || t.state.health != lb.Up || len(t.results) == 0 {
 		return false
@@ -149,8 +149,8 @@ func (t *target) passes() bool {
 }
 
 // cutOffPools returns the pools that this node may be unable to reach. In such a pool, all targets assigned to this
-// node are down, while peers find at least one of them up. Peers' results say nothing about this node's network, so it
-// then probes the whole pool itself.
+// node are down, while peers find at least one of those targets up. Peers' results say nothing about this node's
+// network, so this node then probes the whole pool itself.
 func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	disputed, reached := map[string]bool{}, map[string]bool{}
 	for t := range targets {

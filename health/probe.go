@@ -37,8 +37,8 @@ type prober struct {
 	dialPath func(ctx context.Context, pool string, backend netip.AddrPort) (conn io.ReadWriteCloser, via string, err error)
 }
 
-// probe checks a target once, within the timeout of the check. It returns a short
-// description of the success, such as "status 200", or the reason of the failure.
+// probe checks a target once, within the check's timeout. The result is a short description of the success, such as
+// "status 200", or the reason for the failure.
 func (p prober) probe(ctx context.Context, t Target) (detail string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, t.Check.Timeout)
 	defer cancel()
@@ -103,8 +103,8 @@ func (t Target) address() string {
 	return net.JoinHostPort(host, port)
 }
 
-// atCheckPort drops the pool's transport settings, such as TLS and the PROXY header, if the check uses a different
-// port. That port belongs to another server, such as an HTTP API beside a database.
+// atCheckPort drops the pool's transport settings, such as TLS and the PROXY header, if the check uses a different port
+// than the pool. The check's port then belongs to another server, such as an HTTP API beside a database.
 func (t Target) atCheckPort() Target {
 	if t.Check.Port == 0 || strings.HasSuffix(t.ID.Address, ":"+strconv.Itoa(t.Check.Port)) {
 		return t
@@ -116,8 +116,8 @@ func (t Target) atCheckPort() Target {
 	return own
 }
 
-// checkExpiry fails if the certificate of the backend expires in less than the given time.
-// The time 0 disables the check.
+// checkExpiry fails if the backend's certificate expires in less than the given duration. A duration of 0 disables the
+// check.
 func checkExpiry(conn net.Conn, within time.Duration) error {
 	secure, ok := conn.(*tls.Conn)
 	if !ok || within == 0 {
@@ -164,7 +164,7 @@ func (p prober) connect(ctx context.Context, t Target) (net.Conn, error) {
 	return conn, nil
 }
 
-// dialAsWorker connects to a Unix socket. For these, package net calls connect(2) on the calling goroutine.
+// dialAsWorker connects to a Unix socket. For Unix sockets, package net calls connect(2) on the calling goroutine.
 func (p prober) dialAsWorker(ctx context.Context, network, path string) (conn net.Conn, err error) {
 	err = p.asWorker(func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, network, path)
@@ -189,7 +189,7 @@ func (t Target) dialer(network string) *net.Dialer {
 	return d
 }
 
-// handshake begins TLS on conn, and closes it after a failure.
+// handshake begins TLS on conn, and closes conn after a failure.
 func (t Target) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	secure := tls.Client(conn, t.tlsConfig())
 	if err := secure.HandshakeContext(ctx); err != nil {
@@ -199,7 +199,7 @@ func (t Target) handshake(ctx context.Context, conn net.Conn) (net.Conn, error) 
 	return secure, nil
 }
 
-// proxyHeader returns a probe's PROXY header. It carries the connection's real addresses, as it would for a client,
+// proxyHeader returns a probe's PROXY header. Like a client's header, it carries the connection's real addresses,
 // because some servers reject the forms without addresses (UNKNOWN and LOCAL).
 func (t Target) proxyHeader(conn net.Conn) []byte {
 	from, _ := conn.LocalAddr().(*net.TCPAddr) // nil for a Unix socket, which then gets a form without addresses
@@ -235,7 +235,7 @@ func (t Target) tlsConfig() *tls.Config {
 	return config
 }
 
-// protocols returns the application protocols (ALPN) that a probe offers. It offers the protocol of the pool's
+// protocols returns the application protocols (ALPN) that a probe offers. A probe offers the protocol of the pool's
 // requests, or nothing if the pool may carry some other protocol. A wrong offer would fail the check, because a server
 // that supports none of the offered protocols rejects the handshake (RFC 7301, section 3.2).
 func (t Target) protocols() []string {
@@ -249,14 +249,14 @@ func (t Target) protocols() []string {
 	return nil
 }
 
-// usesHTTP2 reports whether the target is probed over HTTP/2. Backends of such pools may
-// support no other version.
+// usesHTTP2 reports whether the target is probed over HTTP/2. The backends of an HTTP/2 pool may support no other
+// version.
 func (t Target) usesHTTP2() bool {
 	return t.Check.GRPC != nil || t.Protocol == config.HTTP2 || t.Protocol == config.GRPC
 }
 
-// probeHTTP sends a request and compares the status, and the body if the check contains
-// one. A malformed response fails the check, as it would fail a request.
+// probeHTTP sends a request and checks the response's status. If the check expects a body text, the body is checked
+// too. A malformed response fails the check, just as it would fail a real request.
 func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	request := requestHTTP1
 	if t.usesHTTP2() {
@@ -288,8 +288,8 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 	return fmt.Sprintf("status %d", res.status), nil
 }
 
-// host returns the Host header of a probe. It is the check's host if one is set, and otherwise the name or address that
-// the probe connects to.
+// host returns the Host header of a probe. The value is the check's host if that is set, and otherwise the name or
+// address that the probe connects to.
 func (t Target) host() string {
 	if t.Check.Host == "" && strings.HasPrefix(t.address(), "unix:") {
 		return "localhost"

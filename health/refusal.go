@@ -70,8 +70,8 @@ func (m *Monitor) refusalOf(t Target, err error) api.Refusal {
 		return refused.refusal
 	case !errors.As(err, &timeout):
 	case asksAgent && t.ByRole && !t.Check.IsDatabase():
-		// An agent such as Patroni does not queue behind clients, so a timeout does not mean that it is busy. A hung
-		// agent cannot demote its server, and that server must lose its clients before another is elected.
+		// An agent such as Patroni does not queue behind clients, so a timeout does not mean that the agent is busy. A
+		// hung agent cannot demote its server, and that server must lose its clients before another server is elected.
 	case timeout.connected:
 		return api.Silent
 	case !asksAgent && m.served(t.ID, t.Check.Timeout): // a full accept queue drops SYNs, as a dead host does

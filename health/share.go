@@ -20,26 +20,26 @@ import (
 //
 // With up to 5 nodes, each node probes every backend and uses its own results. With more nodes, rendezvous hashing
 // selects 3 probers for each backend. The probers use their own results. The other nodes follow the majority of the
-// probers, and a tie counts as up. A node also probes a backend itself if it has no result from any live prober, or if
-// it may be cut off from the pool (pools.go).
+// probers, and a tie counts as up. A node that is not a prober still probes a backend if no live prober has supplied a
+// result, or if the node may be cut off from the pool (pools.go).
 //
 // A node publishes a summary with a digest of each pool, and lists of the backends that are down or busy. Two nodes
-// compute the same digest if they have the same backends with the same checks. If the digests match, every backend in
-// the pool that the peer does not list is up.
+// compute the same digest if they have the same backends with the same checks. If a peer's digest of a pool matches,
+// every backend of that pool is up unless the peer lists the backend.
 //
 // With more than 5 nodes, the list of nodes selects the probers. A peer's result then counts only if the peer has the
 // same list, or was a prober under the previous list.
 const (
 	allProbeLimit     = 5 // nodes
 	probersPerBackend = 3
-	downLists         = gossip.HealthShards // per node; if a backend changes, only its list is published again
+	downLists         = gossip.HealthShards // per node; if a backend changes, only the list with that backend is published again
 	maxHashes         = 5000                // per record
 )
 
 var summaryTopic = gossip.Topic[summary]{Spec: gossip.Health}
 
-// downTopic returns the topic for one list of down or busy targets, given as sorted hashes. A target's hash selects its
-// list. A busy target has a second entry in the same list, its busyHash.
+// downTopic returns the topic for one list of down or busy targets, given as sorted hashes. A target's hash determines
+// which list holds the target. A busy target has its busyHash as a second entry in the same list.
 func downTopic(list int) gossip.Topic[gossip.Hashes] {
 	return gossip.Topic[gossip.Hashes]{Spec: gossip.HealthDown[list]}
 }
@@ -52,7 +52,7 @@ type summary struct {
 	Pools gossip.Hashes `json:"pools"` // digests, sorted
 }
 
-// sharing is the state of the exchange with other nodes. Monitor.mu guards it.
+// sharing is the state of the exchange with other nodes. Monitor.mu guards all fields.
 type sharing struct {
 	self       string
 	nodes      []string // all nodes that share results, sorted; empty without a cluster
@@ -77,8 +77,8 @@ type peerResults struct {
 	busy     int // how many of the down results are busy
 }
 
-// Share applies the other nodes' results and publishes this node's. self is this node's name. A node in a cluster calls
-// it regularly. Any error comes from the transport.
+// Share applies the other nodes' results and publishes this node's results. self is this node's name. A node in a
+// cluster calls Share regularly. Any error comes from the transport.
 func (m *Monitor) Share(self string, cluster gossip.Transport) (err error) {
 	own := m.mergeResults(self, cluster)
 	for i, hashes := range own.down {
@@ -91,7 +91,7 @@ func (m *Monitor) Share(self string, cluster gossip.Transport) (err error) {
 	return errors.Join(err, summaryTopic.Publish(cluster, own.summary))
 }
 
-// mergeResults applies the live peers' results, and returns this node's own.
+// mergeResults applies the live peers' results, and returns this node's own results.
 func (m *Monitor) mergeResults(self string, cluster gossip.Transport) nodeResults {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -144,8 +144,8 @@ func hashOf(parts ...string) uint64 {
 	return mix(h.Sum64())
 }
 
-// mix is the finalizer of MurmurHash3. The upper bits of FNV hardly depend on the last
-// bytes.
+// mix is the finalizer of MurmurHash3. It is needed because the upper bits of an FNV hash hardly depend on the last
+// input bytes.
 func mix(x uint64) uint64 {
 	x ^= x >> 33
 	x *= 0xff51afd7ed558ccd
@@ -172,8 +172,8 @@ func (m *Monitor) assignProbers(targets iter.Seq[*target]) {
 	}
 }
 
-// rendezvous returns the nodes that probe a target. The result is the same on each node.
-// When a node is removed, only the targets that it probed get another prober.
+// rendezvous returns the nodes that probe a target. The result is the same on each node. When a node is removed, only
+// the targets that the removed node probed get another prober.
 func rendezvous(nodes []string, target uint64) []string {
 	type candidate struct {
 		name   string
@@ -197,8 +197,8 @@ func rendezvous(nodes []string, target uint64) []string {
 	return names
 }
 
-// applyPeerResults counts the peers' results for each target. It starts or stops probing targets as needed, and sets
-// the health of the targets that only peers probe.
+// applyPeerResults counts the peers' results for each target, starts or stops probing targets as needed, and sets the
+// health of the targets that only peers probe.
 func (m *Monitor) applyPeerResults(targets iter.Seq[*target]) {
 	s := &m.sharing
 	for t := range targets {
@@ -265,9 +265,9 @@ func (s *sharing) resultsOf(t *target) (r peerResults) {
 	return r
 }
 
-// startProbing schedules a target that this node did not probe before. When a node of a large
-// cluster fails, others take over its targets. The hash of a target delays its first probe by
-// up to one interval, so that these probes do not coincide. A target without a known health
+// startProbing schedules a target that this node did not probe before. When a node of a large cluster fails, other
+// nodes take over its targets. So that their first probes do not coincide, each first probe is delayed by up to one
+// interval, according to the target's hash. A target without a known health is probed at once.
 // is probed at once.
 func (m *Monitor) startProbing(t *target) {
 	if t.inFlight || t.scheduled {
@@ -281,8 +281,8 @@ func (m *Monitor) startProbing(t *target) {
 }
 
 // ownResults returns the values that this node publishes. Peers assume that every backend in a published pool is up
-// unless it is listed as down. So the summary omits a pool while any of its backends has no result yet, and omits all
-// pools while a list exceeds maxHashes.
+// unless the backend is listed as down. So the summary omits a pool while any backend of that pool has no result yet,
+// and omits all pools while a list exceeds maxHashes.
 func (m *Monitor) ownResults() nodeResults {
 	s := &m.sharing
 	unknown := map[string]bool{} // by pool

@@ -17,8 +17,8 @@ type state struct {
 }
 
 // after returns the new state after a probe has found the backend up, busy or down. After `fall` consecutive failures,
-// the backend is down if every one of them found it down, and busy otherwise. A down backend recovers only after `rise`
-// successes. An unknown backend needs just one success, because there is no failure to disprove.
+// the backend is down if every one of those probes found it down, and busy otherwise. A down backend recovers only
+// after `rise` successes. An unknown backend needs just one success, because there is no failure to disprove.
 func (s state) after(found lb.Health, rise, fall int) state {
 	if ok := found == lb.Up; ok != s.ok {
 		s.ok, s.streak = ok, 0
@@ -39,13 +39,13 @@ func (s state) after(found lb.Health, rise, fall int) state {
 	return s
 }
 
-// isContradicted reports whether the last result would change the state if it were repeated.
+// isContradicted reports whether repeating the last result would change the state.
 func (s state) isContradicted() bool {
 	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
 }
 
 // frozenAfter is how long a busy backend may stay silent before it counts as down. The time runs only while other
-// backends take its traffic, so a backend that was merely overloaded has emptied its queue by then.
+// backends take the silent backend's traffic, so a backend that was merely overloaded has emptied its queue by then.
 const frozenAfter = 30 * time.Second
 
 // advance applies the result of a probe to the state of a target. The caller holds mu.
@@ -69,7 +69,8 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 	case r.Refusal == api.WrongRole, isFrozen:
 		fall = 1 // a repetition would add no certainty
 	case t.ByRole && t.state.health == lb.Unknown && !t.passedEarlier:
-		// Count it as down. A busy backend may get traffic, but this one has never shown its role.
+		// Count the backend as down rather than busy, because a busy backend may get traffic and this backend has never
+		// shown its role.
 	case r.Refusal == api.Full, r.Refusal == api.Silent, r.Refusal == api.Backlogged:
 		found = lb.Busy
 	}

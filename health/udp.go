@@ -65,7 +65,7 @@ type closedPortError struct{}
 func (closedPortError) Error() string { return "port unreachable" }
 func (closedPortError) Unwrap() error { return syscall.ECONNREFUSED }
 
-// dialUDP opens a flow along a service's path to the backend if there is one, and a plain socket otherwise. via
+// dialUDP opens a flow along a service's path to the backend if such a path exists, and a plain socket otherwise. via
 // describes the path, and is appended to the result text.
 func (p prober) dialUDP(ctx context.Context, t Target) (conn io.ReadWriteCloser, via string, err error) {
 	if to, err := netip.ParseAddrPort(t.address()); err == nil && p.dialPath != nil && !t.Check.Address.IsValid() {
@@ -140,8 +140,8 @@ var responseCodes = map[dnsmessage.RCode]string{
 	dnsmessage.RCodeServerFailure: "SERVFAIL", dnsmessage.RCodeNameError: "NXDOMAIN", dnsmessage.RCodeRefused: "REFUSED",
 }
 
-// icmpPause is how long after a "port unreachable" the absence of another one proves nothing. Linux sends only one such
-// message per second to an address, for all ports together.
+// For icmpPause after a "port unreachable" message, the absence of a further message proves nothing, because Linux
+// sends only one such message per second to an address, for all ports together.
 const icmpPause = 5 * time.Second
 
 // passesBySilence reports whether a probe succeeds if the datagram gets no reply.
