@@ -21,7 +21,7 @@ const (
 	auditLine  = 8 << 10 // bytes per line; the body of a longer entry is omitted
 )
 
-// AuditEntry is an attempt to change something. It is one line of the audit log.
+// AuditEntry records an attempt to change something. Each entry is one line of the audit log.
 type AuditEntry struct {
 	Time       time.Time `json:"time"`
 	By         string    `json:"by"` // peer credentials from the kernel, such as "uid 0 (pid 4711)"
@@ -31,12 +31,13 @@ type AuditEntry struct {
 	Body       any       `json:"body,omitempty"`       // the request body; for a configuration, only its size and digest
 	Generation string    `json:"generation,omitempty"` // result of the change
 	DryRun     bool      `json:"dry_run,omitempty"`
-	// Rejected is the error, or "" if the change was applied. Other builds read its JSON key from the same file.
+	// Rejected is the error, or "" if the change was applied. Other builds read this field's JSON key from the same
+	// file.
 	Rejected string `json:"rejected,omitempty"`
 }
 
-// AuditLog is a bounded log of changes, with one JSON object per line. A full file is
-// renamed, and the oldest one is removed. Its methods may be called concurrently.
+// AuditLog is a bounded log of changes, with one JSON object per line. When the current file is full, it is renamed and
+// the oldest file is removed. The methods of AuditLog may be called concurrently.
 type AuditLog struct {
 	path string
 
@@ -45,8 +46,8 @@ type AuditLog struct {
 	size int64
 }
 
-// OpenAuditLog returns the audit log at path. It opens the file with the first entry, and
-// again after an error.
+// OpenAuditLog returns the audit log at path. The file is opened when the first entry is written, and again after an
+// error.
 func OpenAuditLog(path string) *AuditLog { return &AuditLog{path: path} }
 
 // Close closes the file.
@@ -90,7 +91,7 @@ func (a *AuditLog) write(line []byte) error {
 	if err != nil {
 		a.file.Close()
 		a.file = nil
-		return err // it is an *fs.PathError with the path
+		return err // err is an *fs.PathError with the path
 	}
 	return nil
 }
@@ -130,7 +131,7 @@ func (a *AuditLog) rotate() error {
 	return err
 }
 
-// name returns the path of a file by its age; 0 is the current one.
+// name returns the path of the i-th newest file. 0 is the current file.
 func (a *AuditLog) name(i int) string {
 	if i == 0 {
 		return a.path
@@ -138,7 +139,7 @@ func (a *AuditLog) name(i int) string {
 	return fmt.Sprintf("%s.%d", a.path, i)
 }
 
-// Entries returns the newest entries about a subject, oldest first. It skips invalid lines.
+// Entries returns the newest entries about a subject, oldest first. Invalid lines are skipped.
 func (a *AuditLog) Entries(what string, limit int) ([]AuditEntry, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

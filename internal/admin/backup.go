@@ -10,10 +10,11 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// BackupVersion is the format version of a Backup. Increment it for any change that an earlier lbd cannot read.
+// BackupVersion is the format version of a Backup. Increment the version for any change that an earlier lbd cannot
+// read.
 const BackupVersion = 1
 
-// Backup is the state of a cluster, without the settings of its nodes. It contains secrets.
+// Backup is the state of a cluster, without the settings of individual nodes. A Backup contains secrets.
 type Backup struct {
 	Version int                        `json:"version"`
 	Time    time.Time                  `json:"time"`

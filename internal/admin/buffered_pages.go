@@ -15,8 +15,8 @@ const (
 	leastPerSec = 1 << 20 // bytes per second that a client must read once pageTime has passed
 )
 
-// bufferPages buffers each response in memory, and sends it after the handler has returned. A slow client then occupies
-// only memory, and not one of the handler's limited slots for concurrent requests.
+// bufferPages buffers each response in memory, and sends the response after the handler has returned. A slow client
+// then occupies only memory, and not one of the handler's limited slots for concurrent requests.
 func bufferPages(next http.Handler) http.Handler {
 	var held atomic.Int64
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -5,7 +5,7 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// Cache describes a node's HTTP cache. Its counters include workers that have exited.
+// Cache describes a node's HTTP cache. The counters include workers that have exited.
 type Cache struct {
 	Memory         int64          `json:"memory"` // bytes for stored responses; 0 if no route uses the cache
 	Used           int64          `json:"used"`   // bytes of Memory in use
@@ -47,7 +47,7 @@ func savedShare(results map[string]float64) float64 {
 	return saved / all
 }
 
-// CacheReason counts the requests whose response was not stored for a reason.
+// CacheReason counts the requests whose response was not stored for one particular reason.
 type CacheReason struct {
 	Reason   string  `json:"reason"`
 	Requests float64 `json:"requests"`

@@ -8,8 +8,8 @@ import (
 	"strconv"
 )
 
-// CaptureRequest selects the packets of the fast path to capture, as clients sent them.
-// Empty fields match every packet.
+// CaptureRequest selects which fast path packets to capture. Packets are captured as clients sent them. Empty fields
+// match every packet.
 type CaptureRequest struct {
 	Flow    string `json:"flow,omitempty"`    // such as "192.0.2.10:80" or "tcp 198.51.100.7:40000 > 192.0.2.10:80"; port 0 matches all
 	Verdict string `json:"verdict,omitempty"` // drop | pass | tx | redirect
@@ -73,7 +73,7 @@ func (s *stream) Write(b []byte) (int, error) {
 	s.rc.SetWriteDeadline(deadline())
 	n, err := s.w.Write(b)
 	if err == nil {
-		_ = s.rc.Flush() // the next write returns its error
+		_ = s.rc.Flush() // the next write returns the flush error
 	}
 	return n, err
 }

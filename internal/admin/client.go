@@ -23,8 +23,8 @@ import (
 // maxAnswer limits the size of a response, in bytes.
 const maxAnswer = maxWithFiles
 
-// Client sends requests to a node over its unix socket. Its methods are safe for
-// concurrent use. Errors are *Error, or *Unreachable if the node does not respond.
+// Client sends requests to a node over the node's unix socket. The methods of Client are safe for concurrent use.
+// Errors are *Error, or *Unreachable if the node does not respond.
 type Client struct {
 	path string
 	http *http.Client
@@ -33,8 +33,8 @@ type Client struct {
 	unanswered func(nodes []string)
 }
 
-// Dial returns a client for the socket at address, a path with an optional prefix unix://.
-// It does not connect yet.
+// Dial returns a client for the socket at address, which is a path with an optional prefix unix://. Dial does not
+// connect yet.
 func Dial(address string) *Client {
 	path := strings.TrimPrefix(address, "unix://")
 	d := net.Dialer{Timeout: 5 * time.Second}
@@ -44,7 +44,8 @@ func Dial(address string) *Client {
 	}}}
 }
 
-// DialWith returns a client that gets its connections from dial, and reuses them because they are expensive. Errors name address.
+// DialWith returns a client that gets its connections from dial. The client reuses these connections, because they are
+// expensive. The argument address appears in error messages.
 func DialWith(address string, dial func(context.Context) (net.Conn, error)) *Client {
 	return &Client{path: address, http: &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -54,7 +55,7 @@ func DialWith(address string, dial func(context.Context) (net.Conn, error)) *Cli
 			}
 			return conn, nil
 		},
-		IdleConnTimeout: idleTime / 2, // before the server closes it
+		IdleConnTimeout: idleTime / 2, // before the server closes the idle connection
 	}}}
 }
 
@@ -85,8 +86,8 @@ func (c *Client) Cache(ctx context.Context) (s Cache, err error) {
 	return s, c.get(ctx, "/v1/cache", &s)
 }
 
-// ExplainCache returns what a request would get from the HTTP cache, and the stored responses of
-// its URL.
+// ExplainCache returns what a request would get from the HTTP cache, and the responses that are stored for the
+// request's URL.
 func (c *Client) ExplainCache(ctx context.Context, q ExplainRequest) (e CacheExplanation, err error) {
 	return e, c.post(ctx, "/v1/cache/explain", "", q, &e)
 }
@@ -96,7 +97,7 @@ func (c *Client) Certificates(ctx context.Context) (all []api.Certificate, err e
 	return all, c.get(ctx, "/v1/certificates", &all)
 }
 
-// Profile returns when a worker has recorded a profile.
+// Profile waits until a worker has recorded a profile, and returns that profile.
 func (c *Client) Profile(ctx context.Context, r api.ProfileRequest) (p api.Profile, err error) {
 	return p, c.post(ctx, "/v1/workers/profile", "", r, &p)
 }
@@ -141,7 +142,7 @@ func (c *Client) Events(ctx context.Context, after uint64) (e []lb.Event, err er
 	return e, c.get(ctx, fmt.Sprintf("/v1/events?after=%d", after), &e)
 }
 
-// Document returns the configuration text of a generation, or of the running one if generation is "".
+// Document returns the configuration text of a generation, or of the running generation if the argument is "".
 func (c *Client) Document(ctx context.Context, generation string) (Document, error) {
 	res, err := c.send(ctx, "GET", "/v1/config?generation="+url.QueryEscape(generation), nil, nil)
 	if err != nil {
@@ -175,7 +176,8 @@ func (c *Client) OpenAPI(ctx context.Context) (d map[string]any, err error) {
 	return d, c.get(ctx, "/v1/openapi.json", &d)
 }
 
-// NamedFiles returns the files that a configuration text refers to, whose contents belong in its Draft.
+// NamedFiles returns the files that a configuration text refers to. The contents of these files belong in the Draft for
+// that text.
 func (c *Client) NamedFiles(ctx context.Context, text []byte) (named api.NamedFiles, err error) {
 	return named, c.call(ctx, "POST", "/v1/config/files", "", text, &named)
 }
@@ -220,7 +222,7 @@ func (c *Client) Adopt(ctx context.Context, how api.ChangeOptions) (api.ChangeRe
 	return c.change(ctx, "/v1/config/adopt", how, nil)
 }
 
-// Release returns the objects to the file.
+// Release moves the objects from the shared configuration back to the file.
 func (c *Client) Release(ctx context.Context, o ReleaseRequest, how api.ChangeOptions) (api.ChangeResult, error) {
 	return c.change(ctx, "/v1/config/release", how, o)
 }
@@ -235,7 +237,8 @@ func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeR
 	}
 	how.Match = ""
 	result, err := c.change(ctx, path, how, nil)
-	if u, ok := errors.AsType[*Unreachable](err); ok && u.Sent { // the new supervisor has failed, and the previous one returns
+	// The new supervisor has failed, and the previous supervisor is coming back.
+	if u, ok := errors.AsType[*Unreachable](err); ok && u.Sent {
 		result, err = c.change(ctx, path, how, nil)
 	}
 	if err == nil && result.Upgrade != nil {
@@ -284,12 +287,12 @@ func (c *Client) CommandCanary(ctx context.Context, o api.CanaryCommand, how api
 	return c.post(ctx, "/v1/canaries/command", how.Match, o, nil)
 }
 
-// RenewCertificate orders a new certificate for a domain. It returns before the CA has issued it.
+// RenewCertificate orders a new certificate for a domain, and returns before the CA has issued the certificate.
 func (c *Client) RenewCertificate(ctx context.Context, o CertificateRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/certificates/renew", how.Match, o, nil)
 }
 
-// Leave drains a node, removes it from the cluster and stops its lbd.
+// Leave drains a node, removes the node from the cluster and stops the node's lbd.
 func (c *Client) Leave(ctx context.Context, o LeaveRequest, how api.ChangeOptions) error {
 	return c.post(ctx, "/v1/nodes/leave", how.Match, o, nil)
 }
@@ -301,7 +304,7 @@ func (c *Client) Keys(ctx context.Context) ([]KeyRing, error) {
 	return all, err
 }
 
-// RecoverStore replaces a store without a quorum.
+// RecoverStore replaces a store that has lost its quorum.
 func (c *Client) RecoverStore(ctx context.Context) (done Recovery, err error) {
 	return done, c.post(ctx, "/v1/cluster/recover", "", nil, &done)
 }
@@ -342,7 +345,7 @@ func changeQuery(a api.ChangeOptions, more ...string) string {
 	return q.Encode()
 }
 
-// change sends a change of the configuration; in is its body, or nil.
+// change sends a change of the configuration. The argument `in` is the request body, or nil.
 func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions, in any) (a api.ChangeResult, err error) {
 	path = strings.TrimSuffix(path+"?"+changeQuery(how), "?")
 	if in == nil {
@@ -351,8 +354,8 @@ func (c *Client) change(ctx context.Context, path string, how api.ChangeOptions,
 	return a, c.post(ctx, path, how.Match, in, &a)
 }
 
-// sendAcrossUpgrade resends a request that lbd rejected because it is stopping. After an upgrade, the new binary
-// accepts it on the same socket. lbd returns CodeRestart only if repeating the request cannot apply it twice.
+// sendAcrossUpgrade resends a request that lbd rejected while stopping. After an upgrade, the new binary accepts the
+// request on the same socket. lbd returns CodeRestart only if repeating the request cannot apply the change twice.
 func (c *Client) sendAcrossUpgrade(ctx context.Context, method, path string, head http.Header, body []byte) (*http.Response, error) {
 	var stopping error
 	for n := 1; ; n++ {
@@ -425,8 +428,8 @@ func (c *Client) Ready(ctx context.Context) error {
 	return fmt.Errorf("not ready: %s", bytes.TrimSpace(reason))
 }
 
-// send returns a response with status 200; the caller closes its body. Other responses are
-// errors.
+// send returns a response with status 200, and the caller must close the response body. Any other status is returned as
+// an error.
 func (c *Client) send(ctx context.Context, method, path string, head http.Header, body []byte) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://lbd"+c.withNode(path), bytes.NewReader(body))
 	if err != nil {
@@ -463,8 +466,8 @@ const (
 	retryDelay  = 100 * time.Millisecond
 )
 
-// isLost reports whether a connection ended without a response. net/http has several errors for
-// that, and exports only some of them.
+// isLost reports whether a connection ended without a response. net/http has several errors for that case, and exports
+// only some of them.
 func isLost(err error) bool {
 	var u *url.Error
 	return errors.As(err, &u) && !u.Timeout() && !errors.Is(err, context.Canceled) && !isDial(err)
@@ -475,8 +478,8 @@ func isDial(err error) bool {
 	return errors.As(err, &o) && o.Op == "dial"
 }
 
-// inner strips two wrappers from an error: the URL that net/http adds, whose host is a dummy, and the path of a failed
-// dial, which Unreachable already shows.
+// inner strips two wrappers from an error. The first is the URL that net/http adds, because its host is a dummy. The
+// second is the path of a failed dial, because Unreachable already shows the path.
 func inner(err error) error {
 	if u := (*url.Error)(nil); errors.As(err, &u) {
 		err = u.Err

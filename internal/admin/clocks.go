@@ -13,14 +13,14 @@ import (
 // responses.
 const clockTolerance = 2 * time.Second
 
-// clockOffset bounds how far the clock of a node is ahead of this node's. The node read its clock at some time between the
-// request and the response, so a slow response widens the range and never looks like a wrong clock.
+// clockOffset bounds how far another node's clock is ahead of this node's clock. The other node read its clock at some
+// time between the request and the response, so a slow response widens the range and never looks like a wrong clock.
 type clockOffset struct {
 	node        string // empty if the node has not responded
 	least, most time.Duration
 }
 
-// correction returns what to add to a time from that node, so that it is comparable with the times of this node.
+// correction returns what to add to a time from the other node, to make that time comparable with this node's times.
 func (c clockOffset) correction() time.Duration {
 	if c.least <= clockTolerance && c.most >= -clockTolerance {
 		return 0
@@ -28,7 +28,7 @@ func (c clockOffset) correction() time.Duration {
 	return -(c.least + c.most) / 2
 }
 
-// clockProblems names the nodes whose clocks differ from the median one, which may include this node.
+// clockProblems names the nodes whose clocks differ from the median clock. This node may be among them.
 func clockProblems(self string, others []clockOffset) (problems []api.Problem) {
 	all := slices.DeleteFunc(append([]clockOffset{{node: self}}, others...), func(c clockOffset) bool { return c.node == "" })
 	slices.SortFunc(all, func(a, b clockOffset) int { return cmp.Compare(a.least, b.least) })

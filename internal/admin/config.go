@@ -18,7 +18,8 @@ import (
 // staleHeader carries Document.Stale.
 const staleHeader = "Cirque-Stale"
 
-// document serves the configuration text with the listeners, routes, pools and services. The ETag is its generation.
+// document serves the configuration text with the listeners, routes, pools and services. The ETag is the text's
+// generation.
 func (a *endpointServer) document(c *call) error {
 	d, err := a.control.Document(c.r.Context(), c.r.URL.Query().Get("generation"))
 	if err != nil {
@@ -73,7 +74,7 @@ func (a *endpointServer) namedFiles(c *call) error {
 
 const maxAuditedFiles = 10
 
-// putFiles replaces shared files. The audit log gets only their names, because the files may contain private keys.
+// putFiles replaces shared files. The audit log gets only the file names, because the files may contain private keys.
 func (a *endpointServer) putFiles(c *call) error {
 	c.subject = "config"
 	var files map[string]api.File
@@ -137,7 +138,7 @@ func readText(r *http.Request) ([]byte, error) {
 }
 
 func checkContent(text []byte) error {
-	if !hasContent(text) { // more likely the output of a failed program than intent
+	if !hasContent(text) { // such a text is more likely a failed program's output than intended
 		return badRequest("the configuration is empty, which would remove all listeners, routes, pools and services; " +
 			"write {} if that is intended")
 	}

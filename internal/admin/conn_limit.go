@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// connLimiter is a listener that bounds its open connections and still accepts every new
-// one. Otherwise, a client with many idle connections could block /readyz and the admin API
-// for others. At the limit, it closes the connection that is needed least; see lessNeeded.
+// connLimiter is a listener that bounds its open connections but still accepts every new connection. If new connections
+// had to wait, a client with many idle connections could block /readyz and the admin API for other clients. At the
+// limit, the connLimiter closes the connection that is needed least; see lessNeeded.
 type connLimiter struct {
 	net.Listener
 	max int
@@ -54,7 +54,7 @@ func (p *connLimiter) Accept() (net.Conn, error) {
 	return n, nil
 }
 
-// leastNeeded returns the connection to close for a new one. The caller holds mu.
+// leastNeeded returns the connection to close in order to make room for a new connection. The caller holds mu.
 func (p *connLimiter) leastNeeded() (leastNeeded *limitedConn) {
 	has := map[string]int{}
 	for c := range p.conns {
@@ -68,8 +68,8 @@ func (p *connLimiter) leastNeeded() (leastNeeded *limitedConn) {
 	return leastNeeded
 }
 
-// lessNeeded reports whether c is closed before d. Idle connections are closed first, then
-// those of the client with the most connections, then the oldest.
+// lessNeeded reports whether c is closed before d. Idle connections are closed first, then connections of the client
+// that has the most connections, then the oldest connections.
 func (c *limitedConn) lessNeeded(d *limitedConn, has map[string]int) bool {
 	idle, other := c.busy.Load() == 0, d.busy.Load() == 0
 	switch {
@@ -103,8 +103,8 @@ func (p *connLimiter) awaitEmpty(limit time.Duration) {
 	}
 }
 
-// clientOf identifies the client of a connection. All loopback addresses count as one
-// client, because a local user can connect from each of them.
+// clientOf identifies the client of a connection. All loopback addresses count as one client, because a local user can
+// connect from any loopback address.
 func clientOf(c net.Conn) string {
 	switch a := c.RemoteAddr().(type) {
 	case *net.TCPAddr:

@@ -18,8 +18,8 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// The dashboard is one page with all its files, so it works without internet access.
-// uplot.js and uplot.css are the files of uPlot 1.6.32 on npm.
+// The dashboard is one page that includes all its files, so it works without internet access. uplot.js and uplot.css
+// are the files of uPlot 1.6.32 on npm.
 //
 //go:embed dashboard
 var dashboardFiles embed.FS
@@ -42,15 +42,15 @@ const (
 	shownCertificates = 100
 )
 
-// policy is the Content-Security-Policy. It lets the page load files only from its own origin, so text from a request
-// or a configuration cannot run as code.
+// policy is the Content-Security-Policy. The policy lets the page load files only from the page's own origin, so text
+// from a request or a configuration cannot run as code.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // DashboardState is the data that the dashboard receives every second.
 type DashboardState struct {
 	evidence
-	Certificates []api.Certificate `json:"certificates"` // those that expire first
+	Certificates []api.Certificate `json:"certificates"` // the certificates that expire first
 	Backends     []Backend         `json:"backends"`
 	Counters
 
@@ -64,7 +64,7 @@ type Counters struct {
 	Cache   Cache   `json:"cache"`
 }
 
-// Point holds a node's rates during the PointStep before Time. Its maps omit zeros.
+// Point holds a node's rates during the PointStep before Time. The maps omit zeros.
 type Point struct {
 	Time     int64              `json:"time"`                // Unix time in milliseconds
 	Requests map[string]float32 `json:"requests,omitempty"`  // per second, by listener
@@ -134,15 +134,15 @@ func (a *endpointServer) ownEarlier(context.Context) (Counters, error) {
 	return c, nil
 }
 
-// ownPoints responds with the points from a Unix time in milliseconds on.
+// ownPoints responds with this node's points since a given Unix time in milliseconds.
 func (a *endpointServer) ownPoints(c *call) error {
-	since, _ := strconv.ParseInt(c.r.URL.Query().Get("since"), 10, 64) // the server has checked it
+	since, _ := strconv.ParseInt(c.r.URL.Query().Get("since"), 10, 64) // the server has checked the parameter
 	all, _ := a.control.Points(0)
 	return writeJSON(c.w, slices.DeleteFunc(slices.Clone(all), func(p Point) bool { return p.Time < since }))
 }
 
-// clusterPoints returns the cluster-wide sums for this node's new points. It starts two steps earlier, because other
-// nodes may have added their points late.
+// clusterPoints returns the cluster-wide sums for this node's new points. The sums start two steps before the first new
+// point, because other nodes may have added their points late.
 func (a *endpointServer) clusterPoints(ctx context.Context, own []Point) any {
 	if _, others := a.nodes(); len(others) == 0 {
 		return own

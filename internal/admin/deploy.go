@@ -15,7 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Access to the admin socket is equivalent to root. A deploy script needs fewer rights, so it gets its own socket.
+// Access to the admin socket is equivalent to root. A deploy script needs fewer rights, so deploy scripts get a
+// separate socket.
 
 // overridePath is the only endpoint on the deploy socket that changes anything.
 const overridePath = "/v1/backends/override"
@@ -23,7 +24,8 @@ const overridePath = "/v1/backends/override"
 // DeploySocket returns the path of the deploy socket beside an admin socket.
 func DeploySocket(admin string) string { return strings.TrimSuffix(admin, ".sock") + "-deploy.sock" }
 
-// ListenDeploy opens a socket with mode 0660 for a group. It returns nil without an error if the host lacks the group.
+// ListenDeploy opens a socket with mode 0660 for a group. If the host lacks the group, ListenDeploy returns nil without
+// an error.
 func ListenDeploy(path, group string) (net.Listener, error) {
 	g, err := user.LookupGroup(group)
 	if err != nil {
@@ -33,7 +35,8 @@ func ListenDeploy(path, group string) (net.Listener, error) {
 	return listen(path, func(path string) error { return errors.Join(os.Chown(path, -1, id), os.Chmod(path, 0o660)) })
 }
 
-// ServeDeploy serves the deploy socket until ctx ends: the endpoints of the read-only socket, and drains and weights of backends.
+// ServeDeploy serves the deploy socket until ctx ends. The deploy socket offers the endpoints of the read-only socket,
+// and also lets clients drain backends and set their weights.
 func ServeDeploy(ctx context.Context, l net.Listener, readOnly Control, o Options) error {
 	mux := newAPI(deployer{readOnly}, o, everyUser).mux(func(e endpoint) bool { return e.access == everyUser || e.path == overridePath })
 	for _, others := range []string{"/", "GET /v1/"} {
@@ -47,7 +50,8 @@ func notForDeploy(what string) *Error {
 		Hint: "it permits reading, and draining and weighting backends; for anything else, join the group " + Group}
 }
 
-// deployer rejects overrides that disable a backend, which aborts requests, and those that cancel an operator's disable.
+// deployer is a Control that rejects two kinds of override. A deploy script may not disable a backend, because
+// disabling aborts requests. Nor may the script enable a backend that an operator has disabled.
 type deployer struct{ Control }
 
 func (d deployer) SetBackendOverride(ctx context.Context, o api.BackendOverride, a api.ChangeOptions) error {

@@ -245,9 +245,8 @@ func (p param) check(text string) error {
 	return nil
 }
 
-// options returns the options of a change, whose parameters are valid. Call it right before
-// the change: it rejects the request if the client has disconnected, because the client may
-// have sent another change since.
+// options returns the options of a change whose parameters are valid. Call options right before making the change,
+// because options rejects the request if the client has disconnected. Such a client may have sent another change since.
 func (c *call) options() (api.ChangeOptions, error) {
 	by := peer(c.r)
 	if by.gone() {
@@ -389,7 +388,7 @@ func (a *endpointServer) backendDrain(c *call) error {
 	return writeJSON(c.w, all)
 }
 
-// explainBackend explains a backend and adds the audit log's entries, which package node does not know.
+// explainBackend explains a backend and adds the audit log's entries, because package node has no access to that log.
 func (a *endpointServer) explainBackend(c *call) error {
 	s, err := a.control.ExplainBackend(c.r.Context(), c.r.URL.Query().Get("id"))
 	if err != nil {
@@ -405,8 +404,8 @@ func (a *endpointServer) explainBackend(c *call) error {
 	return writeJSON(c.w, s)
 }
 
-// mergeAudit returns the newest entries from the cluster's history and this node's audit log, oldest first. Edits made
-// on this node appear in both, and are listed once.
+// mergeAudit returns the newest entries from the cluster's history and this node's audit log, oldest first. An edit
+// made on this node appears in both sources, but is listed only once.
 func mergeAudit(shared, own []AuditEntry) []AuditEntry {
 	all := append([]AuditEntry{}, shared...)
 	for _, e := range own {

@@ -12,7 +12,7 @@ const (
 	CodeOwnedByFile = "LB5001" // the configuration file owns the objects
 	CodeNotFound    = "LB5002" // no such backend, pool, node, generation
 	CodeConflict    = "LB5003" // If-Match names another generation
-	CodeOtherNode   = "LB5004" // only the node itself can do it
+	CodeOtherNode   = "LB5004" // only the node itself can execute the command
 	CodeBusy        = "LB5005" // too many changes are waiting
 	CodeState       = "LB5006" // the state cannot be saved
 	CodeWorkers     = "LB5007" // a worker cannot build the configuration or bind its addresses
@@ -22,14 +22,14 @@ const (
 	CodeReadOnly    = "LB5011" // the address is read-only
 	CodeInternal    = "LB5012" // an internal error of lbd
 	CodeRejected    = "LB5013" // the configuration is invalid; Errors says where
-	CodeLate        = "LB5014" // the change is saved, but some workers lack it
+	CodeLate        = "LB5014" // the change is saved, but some workers lack the change
 	CodeNoQuorum    = "LB5015" // the store of the cluster has no quorum; nothing was changed
 	CodeUnknown     = "LB5016" // the change may or may not take effect
 	CodeRestart     = "LB5017" // lbd stopped or was upgraded during the command, which can safely be sent again
 )
 
-// Error is the body of an application/problem+json response, and the error that a Client returns for it. Detail is at
-// least one sentence, and Hint suggests the next step.
+// Error is the body of an application/problem+json response, and the error that a Client returns for such a response.
+// Detail is at least one sentence, and Hint suggests the next step.
 type Error struct {
 	Type   string          `json:"type"`
 	Title  string          `json:"title"`
@@ -38,10 +38,10 @@ type Error struct {
 	Code   string          `json:"code"`
 	Hint   string          `json:"hint,omitempty"`
 	Errors []*config.Error `json:"errors,omitempty"` // places in a rejected configuration
-	// Workers lists each worker's result, if any of them rejected the configuration.
+	// Workers lists each worker's result, if any worker rejected the configuration.
 	Workers []api.BuildResult `json:"workers,omitempty"`
-	// Brief is Detail without any values from the configuration, or "" if Detail contains none. It is meant for logs,
-	// and the admin socket does not send it.
+	// Brief is Detail without any values from the configuration, or "" if Detail contains no such values. Brief is
+	// meant for logs, and is not sent over the admin socket.
 	Brief string `json:"-"`
 }
 

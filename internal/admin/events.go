@@ -14,7 +14,7 @@ import (
 // keepAliveEvery is the interval of keep-alives on a stream without events.
 const keepAliveEvery = 15 * time.Second
 
-// events lists the stored events, or streams new ones as server-sent events.
+// events lists the stored events, or streams new events as server-sent events.
 func (a *endpointServer) events(c *call) error {
 	after, err := eventNumber(c.r)
 	if err != nil {
@@ -30,8 +30,8 @@ func (a *endpointServer) events(c *call) error {
 	return writeJSON(c.w, list)
 }
 
-// eventNumber returns the number of the last event that the client has, from after=N or
-// from Last-Event-ID of a reconnected stream.
+// eventNumber returns the number of the last event that the client has received. The number comes from the parameter
+// after=N, or from the Last-Event-ID of a reconnected stream.
 func eventNumber(r *http.Request) (uint64, error) {
 	text := r.Header.Get("Last-Event-ID")
 	if q := r.URL.Query().Get("after"); q != "" {

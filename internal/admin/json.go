@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// writeTimeout bounds the time to write a response. Event streams extend it with each
-// event.
+// writeTimeout bounds the time to write a response. Event streams extend the deadline with each event.
 const writeTimeout = 2 * time.Minute
 
 func deadline() time.Time { return time.Now().Add(writeTimeout) }

@@ -32,9 +32,9 @@ const Group = "lbd-admin"
 // ErrServed reports that another process listens on the socket.
 var ErrServed = errors.New("another lbd is listening on it; stop it, or set a different admin.socket")
 
-// Listen opens the admin socket with mode 0660 and, if it exists, the group lbd-admin. The
-// socket appears at path by a rename, after its permissions are set. It replaces a socket
-// without a listening process; a socket in use is an error.
+// Listen opens the admin socket with mode 0660. The socket gets the group lbd-admin if that group exists. The socket is
+// renamed to path only after its permissions are set. An existing socket at path is replaced if no process listens
+// there, and causes an error otherwise.
 func Listen(path string) (net.Listener, error) { return listen(path, grant) }
 
 // ListenReadOnly opens a socket that every user of the host may use.
@@ -54,12 +54,12 @@ func listen(path string, grant func(string) error) (net.Listener, error) {
 		return nil, fmt.Errorf("listen on %s: the path exists and is a %s, not a socket", path, kind(i))
 	}
 	fresh := path + ".new"
-	os.Remove(fresh) // left by a killed process; if it cannot be removed, listening fails with the reason
+	os.Remove(fresh) // left by a killed process; if the removal fails, listening fails with the reason
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: fresh, Net: "unix"})
 	if err != nil {
 		return nil, err
 	}
-	l.SetUnlinkOnClose(false) // by then the path may belong to a successor
+	l.SetUnlinkOnClose(false) // when l is closed, the path may belong to a successor
 	if err := errors.Join(grant(fresh), os.Rename(fresh, path)); err != nil {
 		l.Close()
 		os.Remove(fresh)
@@ -79,7 +79,8 @@ func kind(i fs.FileInfo) string {
 func grant(path string) error {
 	if g, err := user.LookupGroup(Group); err == nil {
 		if id, err := strconv.Atoi(g.Gid); err == nil {
-			// Without root, only members of the group can set it. If that fails, the socket keeps its owner's group.
+			// Without root, only a member of the group can give the socket that group. If Chown fails, the socket keeps
+			// its owner's group.
 			if err := os.Chown(path, -1, id); err != nil && os.Geteuid() == 0 {
 				return err
 			}

@@ -10,18 +10,18 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// collector exports the samples of a Control as metrics. It is an unchecked collector,
-// because the set of metrics depends on the configuration.
+// collector exports the samples of a Control as metrics. The collector is unchecked, because the set of metrics depends
+// on the configuration.
 type collector struct{ control Control }
 
 // Describe sends nothing, which makes the collector unchecked.
 func (collector) Describe(chan<- *prometheus.Desc) {}
 
-// Collect sends each sample once. It omits and counts invalid and duplicate samples,
-// because the registry would otherwise reject the whole response.
+// Collect sends each sample once. Invalid and duplicate samples are counted and left out, because such a sample would
+// make the registry reject the whole response.
 func (c collector) Collect(out chan<- prometheus.Metric) {
 	seen := map[string]bool{}
-	ownHelps := map[string]string{} // Prometheus requires one help text per name, but two builds may use different ones
+	ownHelps := map[string]string{} // Prometheus requires one help text per name, but two builds may use different texts
 	left := 0
 	for _, s := range c.control.Samples() {
 		key := s.Name + "\x00" + strings.Join(s.Labels, "\x00")
@@ -63,7 +63,7 @@ func metric(s stats.Sample) (prometheus.Metric, error) {
 	return prometheus.NewConstMetric(d, prometheus.CounterValue, s.Value, values...)
 }
 
-// help returns the description of a metric, or one that is derived from its name.
+// help returns the description of a metric. If the metric has none, help derives a description from the metric's name.
 func help(name string) string {
 	if text, ok := helps[name]; ok {
 		return text

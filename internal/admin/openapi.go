@@ -81,7 +81,7 @@ func (e endpoint) success(s *schemas) object {
 	return out
 }
 
-// content describes a body. It returns nil if there is no body.
+// content describes a body, or returns nil if there is no body.
 func content(s *schemas, v any) object {
 	switch v.(type) {
 	case nil:

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// rejectOtherSites stops web pages from other sites from reading admin.http through an operator's browser. The browser
-// can reach addresses that those sites cannot reach themselves.
+// rejectOtherSites stops other sites' web pages from reading admin.http through an operator's browser. The browser can
+// reach addresses that those sites cannot reach themselves.
 //
 // On a loopback address, the Host must be an IP address or localhost. This stops DNS rebinding, because a site whose
 // name resolves to 127.0.0.1 sends its own name. On other addresses, host names are legitimate and cannot be checked.
@@ -31,8 +31,8 @@ func rejectOtherSites(bind net.Addr, next http.Handler) http.Handler {
 	})
 }
 
-// isLocalName reports whether the value of a Host field is an IP address or localhost, with
-// or without a port. HTTP/1.0 has no such field, and browsers do not use that version.
+// isLocalName reports whether the value of a Host field is an IP address or localhost, with or without a port. HTTP/1.0
+// has no Host field, and browsers do not use HTTP/1.0.
 func isLocalName(host string) bool {
 	if host == "" {
 		return true
@@ -45,9 +45,8 @@ func isLocalName(host string) bool {
 	return err == nil || strings.EqualFold(strings.TrimSuffix(host, "."), "localhost")
 }
 
-// fromOtherOrigin reports whether a browser made the request for a page of another origin,
-// according to Fetch Metadata, or to Origin if the browser sends no Fetch Metadata to this
-// address.
+// fromOtherOrigin reports whether a browser made the request for a page of another origin. The answer comes from the
+// Fetch Metadata headers, or from Origin if the browser sends no Fetch Metadata to this address.
 func fromOtherOrigin(r *http.Request) bool {
 	switch r.Header.Get("Sec-Fetch-Site") {
 	case "cross-site", "same-site":

@@ -23,7 +23,7 @@ type client struct {
 	uid  uint32
 }
 
-// withPeer adds the credentials of a unix socket's client to the context of its requests.
+// withPeer adds the credentials of a unix socket's client to the context of that client's requests.
 func withPeer(ctx context.Context, c net.Conn) context.Context {
 	u, ok := c.(*net.UnixConn)
 	if !ok {
@@ -40,7 +40,7 @@ func withPeer(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, peerKey{}, client{fmt.Sprintf("uid %d (pid %d)", uid, pid), raw, uid})
 }
 
-// sudoHeader names the user who ran the client with sudo, which the socket's credentials do not show.
+// sudoHeader names the user who ran the client with sudo, because the socket's credentials do not show that user.
 const sudoHeader = "Cirque-Sudo-User"
 
 // isUserName reports whether a name is short, and cannot forge a line of a log.
@@ -48,8 +48,8 @@ func isUserName(name string) bool {
 	return name != "" && len(name) <= 64 && !strings.ContainsFunc(name, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
 }
 
-// peer returns the client of a request. It trusts sudoHeader only from root and from the user of lbd. Both can edit
-// the logs anyway.
+// peer returns the client of a request. sudoHeader is trusted only from root and from the user of lbd, because both can
+// edit the logs anyway.
 func peer(r *http.Request) client {
 	a, ok := r.Context().Value(peerKey{}).(client)
 	if !ok {
@@ -61,8 +61,8 @@ func peer(r *http.Request) client {
 	return a
 }
 
-// gone reports whether the client has disconnected. The request's context would show that only later, when the change
-// may already have begun.
+// gone reports whether the client has disconnected. The request's context would show the disconnection only later, when
+// the change may already have begun.
 func (a client) gone() bool {
 	if a.conn == nil {
 		return false

@@ -43,8 +43,8 @@ var (
 	oneNode = param{"node", "string", "name of the node that executes the request"}
 )
 
-// relayedAlone lists the paths that can be relayed to a single node, in addition to those in sums. A peer executes no
-// other request, so holding the cluster key is not enough to trigger an upgrade.
+// relayedAlone lists the paths that can be relayed to a single node, in addition to the paths in sums. A peer executes
+// no other request, so holding the cluster key is not enough to trigger an upgrade.
 var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain"}
 
 // A Cluster carries requests to other nodes, as cluster.Cluster does.
@@ -62,10 +62,11 @@ type relayedRequest struct {
 	Match    string `json:"match,omitempty"` // the header If-Match
 	Body     []byte `json:"body,omitempty"`
 	By       string `json:"by,omitempty"`
-	ReadOnly bool   `json:"read_only,omitempty"` // it came from an address that hides secrets
+	ReadOnly bool   `json:"read_only,omitempty"` // the request came from an address that hides secrets
 }
 
-// relayedResponse is a node's response to a relayed request, and is sent gzipped. It implements http.ResponseWriter.
+// relayedResponse is a node's response to a relayed request, and is sent gzipped. The type implements
+// http.ResponseWriter.
 type relayedResponse struct {
 	Clock  time.Time       `json:"clock,omitzero"` // the responding node's current time
 	Status int             `json:"status"`
@@ -88,7 +89,8 @@ func (r relayedResponse) err() error {
 	return cmp.Or(json.Unmarshal(r.Body, e), error(e))
 }
 
-// Relay returns the handler for the requests of other nodes. Those from read-only addresses keep their limited rights.
+// Relay returns the handler for the requests of other nodes. A request that came from a read-only address keeps its
+// limited rights.
 func Relay(ctx context.Context, c Control, o Options) func(request []byte) ([]byte, error) {
 	o.Cluster = nil // never relay a request a second time
 	servers := map[bool]*endpointServer{false: newAPI(c, o, modifies), true: newAPI(c, o, everyUser)}
@@ -134,7 +136,7 @@ func (e endpoint) isRelayed() bool {
 	return slices.ContainsFunc(e.query, func(p param) bool { return p.name == anyNode.name })
 }
 
-// withNodeParameter adds the "node" parameter to the endpoints that support it.
+// withNodeParameter adds the "node" parameter to the endpoints that support that parameter.
 func withNodeParameter(all []endpoint) []endpoint {
 	for i, e := range all {
 		if (e.method == http.MethodGet || e.path == closePath) && sums[e.path] != nil {
@@ -146,7 +148,7 @@ func withNodeParameter(all []endpoint) []endpoint {
 	return all
 }
 
-// route serves a request on the nodes that its "node" parameter selects.
+// route serves a request on the nodes that the request's "node" parameter selects.
 func (a *endpointServer) route(c *call) error {
 	query := c.r.URL.Query()
 	node := query.Get(anyNode.name)
@@ -191,7 +193,7 @@ func (a *endpointServer) route(c *call) error {
 			Status: http.StatusGatewayTimeout, Code: CodeUnknown, Detail: err.Error(),
 			Hint: "`lbctl node list` shows its state; run lbctl there",
 		}
-		if c.endpoint.access == modifies { // a stalled node reads the request when it continues
+		if c.endpoint.access == modifies { // a stalled node will still read the request once it resumes
 			e.Detail += "; it may still execute the request"
 		}
 		return e
@@ -202,7 +204,8 @@ func (a *endpointServer) route(c *call) error {
 	return writeJSON(c.w, res.Body)
 }
 
-// nodes returns the name of this node, and those of the others that have not left. A standalone node returns nothing.
+// nodes returns the name of this node, and the names of the other nodes that have not left. On a standalone node, both
+// results are empty.
 func (a *endpointServer) nodes() (self string, others []string) {
 	if a.cluster == nil {
 		return "", nil
@@ -217,7 +220,8 @@ func (a *endpointServer) nodes() (self string, others []string) {
 	return self, others
 }
 
-// gather sends a GET request to all nodes, and returns the sum of their responses. It fails only if this node does.
+// gather sends a GET request to all nodes, and returns the sum of their responses. gather fails only if the request
+// fails on this node.
 func (a *endpointServer) gather(ctx context.Context, path string, query url.Values) (sum any, unanswered []string, err error) {
 	return a.askAll(ctx, path, relayedRequest{Method: http.MethodGet, URI: path + "?" + query.Encode(), ReadOnly: a.access == everyUser})
 }
@@ -258,7 +262,7 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 	return sum, unanswered, err
 }
 
-// ask sends a request to another node. It repeats a GET request while that node is alive.
+// ask sends a request to another node. A failed GET request is repeated as long as that node is alive.
 func (a *endpointServer) ask(ctx context.Context, node string, r relayedRequest) (res relayedResponse, err error) {
 	if r.Method == http.MethodGet || strings.HasPrefix(r.URI, closePath) {
 		var cancel context.CancelFunc
@@ -295,8 +299,8 @@ func (a *endpointServer) isAlive(node string) bool {
 }
 
 // On returns a client whose requests go to the named node, or to the whole cluster if node is AllNodes. Endpoints
-// without the "node" parameter reject such requests. unanswered, which may be nil, receives the nodes that are missing
-// from a sum.
+// without the "node" parameter reject such requests. If the function unanswered is not nil, it receives the nodes that
+// are missing from a sum.
 func (c *Client) On(node string, unanswered func(nodes []string)) *Client {
 	return &Client{c.path, c.http, node, unanswered}
 }

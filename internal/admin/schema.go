@@ -15,8 +15,8 @@ import (
 // object is a JSON object of a schema.
 type object = map[string]any
 
-// schemas describes Go types in JSON Schema (2020-12), as encoding/json writes them. It
-// describes each named struct once, under defs.
+// schemas describes Go types in JSON Schema (2020-12), as encoding/json writes those types. Each named struct is
+// described once, under defs.
 type schemas struct {
 	refs string // prefix of references
 	defs object
@@ -106,8 +106,8 @@ var outputs = map[string]any{
 	"event": lb.Event{}, "events": []lb.Event{}, "history": []api.HistoryEntry{}, "document": Document{}, "applied": api.ChangeResult{},
 }
 
-// Schema returns the JSON Schema of the named output. If name is "", the schema has one property for each output. more
-// holds the caller's additional outputs, by name. ok is false if the name is unknown.
+// Schema returns the JSON Schema of the named output. If name is "", the schema has one property for each output. The
+// map more holds the caller's additional outputs, by name. ok is false if the name is unknown.
 func Schema(name string, more map[string]any) (text []byte, ok bool) {
 	s := schemas{refs: "#/$defs/", defs: object{}}
 	all := object{}

@@ -1,9 +1,9 @@
 // Package admin is the API through which lbctl, scripts and the dashboard inspect and change a running node.
 // Types, server, client and OpenAPI description are in one package, so that they cannot drift apart.
 //
-// The API uses HTTP and JSON over a unix socket. Errors are problem+json with a code. A second socket and a TCP
-// address offer its read-only part. The table in endpoints.go defines all endpoints, and the description is
-// generated from it. Start at Control, then read Handler and Client.
+// The API uses HTTP and JSON over a unix socket. Errors are problem+json with a code. A second socket and a TCP address
+// offer the read-only part of the API. The table in endpoints.go defines all endpoints, and the OpenAPI description is
+// generated from that table. Start at Control, then read Handler and Client.
 //
 // The daemon implements Control and serves it with Handler. lbctl calls the methods of a Client.
 package admin
@@ -22,8 +22,8 @@ import (
 	"github.com/cirque-lb/lb/internal/verdict"
 )
 
-// Control is the node behind the server. Its methods may be called concurrently. If one returns an *Error, that sets
-// the status and code of the response.
+// Control is the node behind the server. The methods of Control may be called concurrently. If a method returns an
+// *Error, that error sets the status and code of the response.
 type Control interface {
 	Status(context.Context) (Status, error) // the server adds the problems that follow from Status.Recent
 	RecentTraffic(context.Context) (*verdict.Report, error)
@@ -44,10 +44,11 @@ type Control interface {
 	Capture(ctx context.Context, o CaptureRequest, to io.Writer) (CaptureResult, error) // writes pcapng
 	Samples() []stats.Sample                                                            // for /metrics
 	Ready() error                                                                       // the reason to send this node no traffic, or nil
-	// Events returns the events after a sequence number, oldest first, and a channel that
-	// the next event closes.
+	// Events returns the events after a sequence number, oldest first, and a channel that is closed when the next event
+	// occurs.
 	Events(after uint64) ([]lb.Event, <-chan struct{})
-	// Points returns the rates of the last hour after a position, oldest first, and the position of the last one.
+	// Points returns the rates of the last hour that follow a position, oldest first, and the position of the last
+	// point.
 	Points(after int) (points []Point, last int)
 	// Earlier returns the counters of some seconds ago, or false while the node starts.
 	Earlier() (Counters, bool)
@@ -113,7 +114,7 @@ func newAPI(c Control, o Options, of access) *endpointServer {
 	return &endpointServer{c, cmp.Or(o.Log, slog.Default()), o.Audit, of, o.Cluster, make(chan struct{}, relayedAtOnce)}
 }
 
-// Handler serves the whole API. Use it only for the unix socket.
+// Handler serves the whole API. Use this handler only for the unix socket.
 func Handler(c Control, o Options) http.Handler {
 	a := newAPI(c, o, modifies)
 	mux := a.mux(func(endpoint) bool { return true })
@@ -123,8 +124,8 @@ func Handler(c Control, o Options) http.Handler {
 	return mux
 }
 
-// ReadOnlyHandler serves the endpoints that every user of the host may use: they change
-// nothing and return no document.
+// ReadOnlyHandler serves the endpoints that every user of the host may use. These endpoints change nothing and return
+// no document.
 func ReadOnlyHandler(c Control, o Options) http.Handler {
 	a := newAPI(c, o, everyUser)
 	mux := a.mux(func(e endpoint) bool { return e.access == everyUser })
@@ -132,7 +133,7 @@ func ReadOnlyHandler(c Control, o Options) http.Handler {
 	return mux
 }
 
-// mux returns the selected endpoints of the table and those of ReadOnly.
+// mux serves the endpoints of the table that want selects, together with the endpoints of ReadOnly.
 func (a *endpointServer) mux(want func(endpoint) bool) *http.ServeMux {
 	mux := http.NewServeMux()
 	for _, e := range a.endpoints() {
@@ -172,7 +173,8 @@ func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 	}
 }
 
-// timedWriter starts writeTimeout with each write, so that the time of the operation does not count.
+// timedWriter restarts writeTimeout with each write, so that the time spent on the operation does not count against the
+// timeout.
 type timedWriter struct{ http.ResponseWriter }
 
 func (w timedWriter) Write(p []byte) (int, error) {

@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// An answer is one node's response. The first in a list is always this node's, and supplies everything that cannot be
-// added up.
+// An answer is one node's response. The first answer in a list always comes from this node, and supplies everything
+// that cannot be added up.
 type answer[T any] struct {
 	node  string
 	value T
@@ -82,8 +82,8 @@ func partOf[T, Part any](all []answer[T], part func(T) Part) (parts []answer[Par
 // maxMerged bounds a list with the records of all nodes.
 const maxMerged = 4096
 
-// byTime merges lists of records, oldest first. fields returns pointers to a record's node and time. Times from a node
-// with a wrong clock are corrected, because its records would otherwise all come first or last.
+// byTime merges lists of records, oldest first. The function fields returns pointers to a record's node and time. Times
+// from a node with a wrong clock are corrected, because that node's records would otherwise all come first or last.
 func byTime[T any](all []answer[[]T], fields func(*T) (node *string, at *time.Time)) []T {
 	records := []T{}
 	for _, a := range all {
@@ -112,7 +112,8 @@ func sumFailures(all []answer[[]stats.FailedRequest], _ []string) []stats.Failed
 		stats.MaxFailedRequests)
 }
 
-// addByKey adds the elements of more to those with the same key, and appends the others.
+// addByKey adds each element of more to the element of sum that has the same key. Elements without a match are
+// appended.
 func addByKey[T any, K comparable](sum, more []T, key func(T) K, add func(*T, T)) []T {
 	index := make(map[K]int, len(sum))
 	for i, x := range sum {
@@ -128,7 +129,7 @@ func addByKey[T any, K comparable](sum, more []T, key func(T) K, add func(*T, T)
 	return sum
 }
 
-// addCounts adds the values of more to those of sum, which may be nil.
+// addCounts adds the values in more to the values in sum. sum may be nil.
 func addCounts[K comparable, V uint64 | float32 | float64](sum, more map[K]V) map[K]V {
 	if sum == nil {
 		return maps.Clone(more)
@@ -180,7 +181,8 @@ func sumStatus(all []answer[Status], unanswered []string) Status {
 	return sum
 }
 
-// sumProblems lists each problem once, with the nodes that report it. The nodes are omitted if only this node does.
+// sumProblems lists each problem once, with the nodes that report it. The nodes are omitted if only this node reports
+// the problem.
 func sumProblems(all []answer[[]api.Problem]) []api.Problem {
 	sum := []api.Problem{}
 	for _, a := range all {
@@ -241,7 +243,7 @@ func sumBackends(all []answer[[]Backend], _ []string) []Backend {
 	return sum
 }
 
-// add adds the counters of another node, and notes its state if that differs.
+// add adds another node's counters, and notes the backend's state on that node if the state differs.
 func (b *Backend) add(o Backend, node string) {
 	b.Active, b.Connections, b.Requests, b.Failures = b.Active+o.Active, b.Connections+o.Connections, b.Requests+
 		o.Requests, b.Failures+o.Failures
@@ -257,7 +259,8 @@ func (b *Backend) add(o Backend, node string) {
 	}
 }
 
-// sumExplanations keeps the reasons of this node, and adds the verdicts of others that differ.
+// sumExplanations keeps this node's reasons, and adds any verdicts from other nodes that differ from this node's
+// verdict.
 func sumExplanations(all []answer[BackendExplanation], _ []string) BackendExplanation {
 	sum := all[0].value
 	for _, a := range all[1:] {
@@ -296,8 +299,8 @@ func addCounters(sum, more []TrafficCounters) []TrafficCounters {
 	})
 }
 
-// Add adds another histogram to l and returns the sum. Either may be nil. A histogram with a different number of
-// buckets, such as one from another version, is ignored.
+// Add adds another histogram to l and returns the sum. Either histogram may be nil. A histogram with a different number
+// of buckets, for example from another version, is ignored.
 func (l *Latency) Add(o *Latency) *Latency {
 	if l == nil && o != nil {
 		return &Latency{slices.Clone(o.Buckets), o.Count, o.Sum}
@@ -326,7 +329,8 @@ func addCache(sum, c Cache) Cache {
 	return sum
 }
 
-// sumCertificates lists each certificate once, with its nodes unless all have it.
+// sumCertificates lists each certificate once. If some nodes lack a certificate, the entry names the nodes that have
+// it.
 func sumCertificates(all []answer[[]api.Certificate], _ []string) []api.Certificate {
 	sum := []api.Certificate{}
 	for _, a := range all {
@@ -343,7 +347,8 @@ func sumCertificates(all []answer[[]api.Certificate], _ []string) []api.Certific
 	return sum
 }
 
-// certificateKey ignores the serial of a placeholder, because each node signs its own until the CA has issued the certificate.
+// certificateKey ignores the serial of a placeholder, because each node signs its own placeholder until the CA has
+// issued the certificate.
 func certificateKey(c api.Certificate) [4]string {
 	if c.IsPlaceholder() {
 		c.Serial = fmt.Sprint(c.Names)
@@ -367,8 +372,8 @@ func sumDashboard(all []answer[DashboardState], unanswered []string) DashboardSt
 	}
 }
 
-// sumPoints adds up the nodes' points for each PointStep. Percentiles cannot be added, so it takes the slowest node's.
-// It omits the last step if fewer nodes have reported it than the step before.
+// sumPoints adds up the nodes' points for each PointStep. Percentiles cannot be added, so the slowest node's
+// percentiles are used. The last step is omitted if it has reports from fewer nodes than the step before.
 func sumPoints(all []answer[[]Point], _ []string) []Point {
 	if len(all) == 1 {
 		return all[0].value

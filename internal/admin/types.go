@@ -17,9 +17,9 @@ type Status struct {
 	Version    string    `json:"version"`
 	Started    time.Time `json:"started"`
 	State      string    `json:"state"`               // starting | serving | not ready | witness | draining | empty
-	Withdrawn  bool      `json:"withdrawn,omitempty"` // other nodes take its traffic; the first problem has the reason
+	Withdrawn  bool      `json:"withdrawn,omitempty"` // other nodes take this node's traffic; the first problem gives the reason
 	Generation string    `json:"generation"`
-	// revision of the shared configuration, if that owns the objects
+	// SharedGeneration is the revision of the shared configuration, if the shared configuration owns the objects.
 	SharedGeneration string              `json:"shared_generation,omitempty"`
 	Since            time.Time           `json:"since,omitzero"`  // start of the generation
 	Trial            *api.Trial          `json:"trial,omitempty"` // nil unless a confirmation is pending
@@ -35,7 +35,7 @@ type Status struct {
 	Services         []Service           `json:"services"`
 	Sources          []Source            `json:"sources"` // sources of discovered backends
 	Workers          []api.Worker        `json:"workers"`
-	Drains           []stats.WorkerDrain `json:"worker_drains,omitempty"` // drains of old workers, including the last ones that exited
+	Drains           []stats.WorkerDrain `json:"worker_drains,omitempty"` // drains of old workers, including workers that exited recently
 	Nodes            []Node              `json:"nodes"`
 	Unreachable      []string            `json:"unreachable,omitempty"` // dead or cut off nodes, also from before a restart
 	Store            *api.StoreStatus    `json:"store,omitempty"`       // the store of the shared configuration; nil if there is none
@@ -46,7 +46,8 @@ type Status struct {
 
 	Recent *verdict.Report `json:"-"` // the traffic that the server has yet to judge
 
-	// UpgradeAwaits says what an upgrade of this node still waits for. It is empty once the peers see the node serve.
+	// UpgradeAwaits says what an upgrade of this node still waits for. The text is empty once the peers see the node
+	// serving.
 	UpgradeAwaits string `json:"upgrade_awaits,omitempty"`
 
 	Summed     []string `json:"summed,omitempty"`     // nodes whose counters, workers and problems are included; nil means only Node
@@ -99,7 +100,7 @@ type Route struct {
 	Filters []string `json:"filters,omitempty"`
 	Target  string   `json:"target"` // pool app | split a:90 b:10 | redirect 308 | respond 200
 
-	Label   string             `json:"label,omitempty"`   // names it in metrics and problems
+	Label   string             `json:"label,omitempty"`   // names the route in metrics and problems
 	Classes map[string]float64 `json:"classes,omitempty"` // requests by status class, such as 4xx; shared by routes with the same label
 }
 
@@ -160,7 +161,7 @@ type Backend struct {
 	ID      string `json:"id"` // pool/address
 	Pool    string `json:"pool"`
 	Address string `json:"address"`
-	Primary bool   `json:"primary,omitempty"` // no other backend of the pool may serve while this one passes its check
+	Primary bool   `json:"primary,omitempty"` // no other backend of the pool may serve while this backend passes its check
 	// up | busy | down | ejected (by all workers) | unknown | draining | drained | disabled
 	State       string        `json:"state"`
 	Health      string        `json:"health"`
@@ -178,17 +179,17 @@ type Backend struct {
 	Check       string        `json:"check,omitempty"` // result of the last health check
 	Since       time.Time     `json:"since,omitzero"`  // last change of the health
 	Took        time.Duration `json:"took_ns,omitempty"`
-	Disputed    bool          `json:"disputed,omitempty"` // only this node finds it down; its peers find it up
+	Disputed    bool          `json:"disputed,omitempty"` // this node finds the backend down, but all peers find it up
 
 	CheckFix string `json:"check_fix,omitempty"` // advice, if the failed check points to the settings rather than to the backend
 
-	Standby bool      `json:"standby,omitempty"`  // down by design, because it has another role
-	DownFor []string  `json:"down_for,omitempty"` // services whose packets it does not receive
+	Standby bool      `json:"standby,omitempty"`  // down by design, because the backend has another role
+	DownFor []string  `json:"down_for,omitempty"` // services whose packets the backend does not receive
 	Ejected *Ejection `json:"ejected,omitempty"`
 
 	Reasons map[lb.Reason]uint64 `json:"reasons,omitempty"` // failures by reason
-	// Elsewhere is set in a cluster-wide sum. It maps each other state of the backend to the nodes that see it in that
-	// state.
+	// Elsewhere is set in a cluster-wide sum if other nodes see the backend in a different state. It maps each such
+	// state to the nodes that report that state.
 	Elsewhere map[string][]string `json:"elsewhere,omitempty"`
 }
 
@@ -197,23 +198,23 @@ type Ejection struct {
 	Since  time.Time `json:"since"`
 	Until  time.Time `json:"until"`
 	Reason string    `json:"reason"`
-	Times  int       `json:"times"` // ejections in a row; each one lasts longer
+	Times  int       `json:"times"` // ejections in a row; each ejection lasts longer than the one before
 
 	Workers int  `json:"workers"`          // workers that ejected the backend; each worker decides for itself
 	Of      int  `json:"of"`               // all workers
-	Serves  bool `json:"serves,omitempty"` // the backend still gets requests, because no other is left
+	Serves  bool `json:"serves,omitempty"` // the backend still gets requests, because no other backend is left
 }
 
 // BackendExplanation explains the state of a backend.
 type BackendExplanation struct {
 	Backend Backend           `json:"backend"`
-	Verdict string            `json:"verdict"` // whether it gets requests, in a sentence
+	Verdict string            `json:"verdict"` // whether the backend gets requests, in a sentence
 	Why     []string          `json:"why"`     // reasons for the verdict, one sentence each
 	Checks  []api.CheckResult `json:"checks"`  // last health checks, newest first
 	Events  []lb.Event        `json:"events"`  // events of the backend and its pool, oldest first
 	Audit   []AuditEntry      `json:"audit"`   // changes by operators, oldest first
 
-	Failed []stats.FailedRequest `json:"failed_requests,omitempty"` // lbctl adds them from /v1/failures, which needs more rights
+	Failed []stats.FailedRequest `json:"failed_requests,omitempty"` // lbctl adds these requests from /v1/failures, which needs more rights
 }
 
 // Traffic holds cumulative counters. Clients compute rates from two responses.
@@ -231,7 +232,8 @@ type Traffic struct {
 	Unanswered []string `json:"unanswered,omitempty"`
 }
 
-// TrafficCounters holds the cumulative counters of a listener, backend, route or host. They survive worker restarts.
+// TrafficCounters holds the cumulative counters of a listener, backend, route or host. The counters survive worker
+// restarts.
 type TrafficCounters struct {
 	Name        string   `json:"name"`
 	State       string   `json:"state,omitempty"`
@@ -272,7 +274,7 @@ type Node struct {
 	Listed           bool       `json:"listed"` // owns rows in the current epoch
 	Weight           int        `json:"weight"`
 	View             uint16     `json:"view,omitempty"`
-	InSync           bool       `json:"in_sync"`                     // the node has the same epoch and objects as this one
+	InSync           bool       `json:"in_sync"`                     // the node has the same epoch and objects as the responding node
 	Differs          string     `json:"differs,omitempty"`           // the part that differs from this node: epoch | objects
 	Generation       string     `json:"generation,omitempty"`        // the node's running generation
 	SharedGeneration string     `json:"shared_generation,omitempty"` // revision of the shared configuration that the node runs
@@ -285,10 +287,10 @@ type Node struct {
 type Document struct {
 	Generation string `json:"generation"`
 	Text       string `json:"text"`
-	Stale      bool   `json:"stale,omitempty"` // the node cannot read the store of its cluster, which may have a newer generation
+	Stale      bool   `json:"stale,omitempty"` // the node cannot read its cluster's store, and the store may have a newer generation
 }
 
-// ReleaseRequest returns the objects to the file.
+// ReleaseRequest moves the objects from the shared configuration back to the file.
 type ReleaseRequest struct {
 	// Discard releases the objects even if the file differs from the running configuration.
 	Discard bool `json:"discard,omitempty"`
@@ -305,23 +307,23 @@ type DrainRequest struct {
 	Drain bool   `json:"drain"`
 }
 
-// LeaveRequest drains a node, removes it from the cluster and stops its lbd.
+// LeaveRequest drains a node, removes the node from the cluster and stops the node's lbd.
 type LeaveRequest struct {
 	Name string `json:"name,omitempty"` // "" means the addressed node
-	Dead bool   `json:"dead,omitempty"` // Name is an unreachable node; the others treat it as having left
+	Dead bool   `json:"dead,omitempty"` // Name is an unreachable node; the other nodes treat it as having left
 }
 
-// KeyRing lists the names of a node's cluster keys. The node signs with the first one.
+// KeyRing lists the names of a node's cluster keys. The node signs with the first key.
 type KeyRing struct {
 	Node  string   `json:"node"`
 	Alive bool     `json:"alive"`
 	Keys  []string `json:"keys"`
 }
 
-// Recovery describes the store that has replaced one without a quorum.
+// Recovery describes the new store that has replaced a store without a quorum.
 type Recovery struct {
 	Incarnation uint64 `json:"incarnation"`
-	Source      string `json:"source"` // where its content came from
+	Source      string `json:"source"` // where the new store's content came from
 }
 
 // KeyChange changes the cluster keys of this node.
@@ -339,7 +341,7 @@ type UpgradeRequest struct {
 
 // CertificateRequest names a certificate that lbd obtains from a CA.
 type CertificateRequest struct {
-	Name string `json:"name"` // one of its domains
+	Name string `json:"name"` // one of the certificate's domains
 }
 
 // ExplainRequest describes a flow, a request or a QUIC connection.

@@ -15,7 +15,7 @@ import (
 
 // Verdicts cannot be added up. For example, two failures on each of three nodes are too few for any one node to report,
 // but six failures in the cluster are a problem. So nodes send each other their recent traffic, and the node that was
-// asked judges all of it. Only other nodes request evidencePath and recentPath.
+// asked judges the combined traffic. Only other nodes request evidencePath and recentPath.
 const (
 	statusPath   = "/v1/status"
 	evidencePath = "/verdict/status"
@@ -64,7 +64,8 @@ func judge(all []answer[evidence], unanswered []string) Status {
 }
 
 // TrafficOfPeers returns the reports of the other nodes that respond, but only if this node's name sorts first among
-// the live nodes. Otherwise it returns nothing, so that the number of calls grows only linearly with the cluster.
+// the live nodes. On every other node the result is empty, so that the number of calls grows only linearly with the
+// cluster.
 func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	a := newAPI(nil, o, everyUser)
 	self, others := a.nodes()
@@ -89,7 +90,8 @@ func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	return slices.DeleteFunc(reports, func(r *verdict.Report) bool { return r == nil })
 }
 
-// sumEvents lists the start or the end of a problem once, if several nodes have recorded it within a minute.
+// sumEvents lists the start or the end of a problem only once, if several nodes have recorded the same event within a
+// minute.
 func sumEvents(all []answer[[]lb.Event], _ []string) []lb.Event {
 	events := []lb.Event{}
 	last := map[[2]string]int{}
@@ -105,7 +107,7 @@ func sumEvents(all []answer[[]lb.Event], _ []string) []lb.Event {
 		events = append(events, e)
 	}
 	excess := len(events) - maxMerged
-	events = slices.DeleteFunc(events, func(e lb.Event) bool { // the oldest routine ones go first
+	events = slices.DeleteFunc(events, func(e lb.Event) bool { // the oldest routine events are dropped first
 		if excess <= 0 || !api.IsRoutine(e) {
 			return false
 		}
