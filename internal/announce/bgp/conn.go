@@ -66,8 +66,8 @@ func (p *peer) terms(local netip.Addr) Terms {
 	return t
 }
 
-// routerID returns an identifier that no other neighbor of the router has: the IPv4 address
-// of the session, or a hash of its IPv6 address.
+// routerID returns an identifier that no other neighbour of the router has. The identifier is the session's IPv4
+// address, or a hash of the session's IPv6 address.
 func routerID(local netip.Addr) netip.Addr {
 	if local.Is4() {
 		return local
@@ -80,7 +80,7 @@ func routerID(local netip.Addr) netip.Addr {
 	return netip.AddrFrom4(id)
 }
 
-// readPassword returns the password of a session, or nil if it has none.
+// readPassword returns the password of a session, or nil if the session has no password.
 func readPassword(file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil
@@ -143,8 +143,8 @@ func write(conn *net.TCPConn, s *Session, limit time.Duration) error {
 	return err
 }
 
-// reader reads from the connection and passes the bytes to the session's goroutine. It has only one buffer, so while
-// the session is busy, further bytes wait in the kernel.
+// reader reads from the connection and passes the bytes to the session's goroutine. A reader has only one buffer, so
+// while the session is busy, further bytes wait in the kernel.
 type reader struct {
 	conn     *net.TCPConn
 	received chan []byte // closed at the end of the connection
@@ -184,7 +184,7 @@ func (r *reader) run() {
 	}
 }
 
-// release returns the buffer of the last received bytes.
+// release gives the buffer with the last received bytes back to the reader.
 func (r *reader) release() { r.free <- struct{}{} }
 
 func (r *reader) stop() { close(r.quit) }
@@ -204,7 +204,7 @@ func (r *reader) drain(s *Session) error {
 	return nil
 }
 
-// duplicate returns a copy of the connection's descriptor, which stays open after conn is closed.
+// duplicate returns a copy of the connection's descriptor. The copy stays open after conn is closed.
 func duplicate(conn *net.TCPConn) (fd int, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {

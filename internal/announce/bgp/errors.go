@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Error is the reason why a session ended or did not begin, with its fix.
+// Error is the reason why a session ended or did not begin, together with a fix.
 type Error struct {
 	Text string
 	Fix  string // what the operator should do; "" if lbd simply reconnects
@@ -47,8 +47,8 @@ func wrongAS(got, want uint32) error {
 		Fix: fmt.Sprintf("set `as: %d` for this peer in announce.bgp.peers", got)}
 }
 
-// notifications explains the notifications of a router, by code and subcode. Subcode 0
-// stands for all others.
+// notifications explains the notifications of a router, by code and subcode. Subcode 0 stands for all subcodes that are
+// not listed.
 var notifications = map[[2]uint8]Error{
 	{bgp.BGP_ERROR_OPEN_MESSAGE_ERROR, bgp.BGP_ERROR_SUB_BAD_PEER_AS}: {
 		"the router expects a different AS number from this node", "set announce.bgp.as to the AS that the router has for this neighbor"},
@@ -94,7 +94,7 @@ func readNotification(b []byte) error {
 	return &e
 }
 
-// shutdownText returns the message of the operator of the router (RFC 9003).
+// shutdownText returns the shutdown message from the router's operator (RFC 9003).
 func shutdownText(b []byte) string {
 	if b[0] != bgp.BGP_ERROR_CEASE ||
 		b[1] != bgp.BGP_ERROR_SUB_ADMINISTRATIVE_SHUTDOWN && b[1] != bgp.BGP_ERROR_SUB_ADMINISTRATIVE_RESET || len(b) < 3 {
@@ -107,7 +107,7 @@ func shutdownText(b []byte) string {
 	return string(text[:b[2]])
 }
 
-// explainConnect returns the error of a failed connection with its fix.
+// explainConnect returns the error for a failed connection attempt, together with a fix.
 func explainConnect(err error, peer netip.Addr, password bool) error {
 	var timeout net.Error
 	switch {

@@ -25,7 +25,7 @@ func (p *peer) hops(local netip.Addr, s *Session) (ipv4, ipv6 netip.Addr) {
 
 // nextHops selects the next hops among the addresses of the interface that owns the address local.
 func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
-	interfaces, _ := net.Interfaces() // without them, only the local address is a next hop
+	interfaces, _ := net.Interfaces() // if the listing fails, only the local address is a next hop
 	for _, i := range interfaces {
 		if local.Zone() != "" && local.Zone() != i.Name { // VLANs share their card's link-local address
 			continue
@@ -37,8 +37,8 @@ func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
 	return chooseHops(local, nil, false)
 }
 
-// chooseHops returns the first address of each family that a router can reach, trying local first. It never returns a
-// loopback address, or another link-local address of the loopback interface.
+// chooseHops returns the first address of each family that a router can reach, trying local first. The result is never
+// a loopback address, or another link-local address of the loopback interface.
 func chooseHops(local netip.Addr, others []netip.Addr, loopback bool) (ipv4, ipv6 netip.Addr) {
 	for _, a := range append([]netip.Addr{local}, others...) {
 		switch {
@@ -52,7 +52,7 @@ func chooseHops(local netip.Addr, others []netip.Addr, loopback bool) (ipv4, ipv
 }
 
 func addressesOf(i *net.Interface) (all []netip.Addr) {
-	addresses, _ := i.Addrs() // an interface that is gone has none
+	addresses, _ := i.Addrs() // an interface that is gone has no addresses
 	for _, a := range addresses {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {
 			all = append(all, p.Addr())

@@ -20,8 +20,8 @@ import (
 
 // Bounds of a session.
 const (
-	firstPause   = time.Second     // between attempts; it doubles up to maxPause
-	maxPause     = 5 * time.Second // after a link returns, the VIP may have no route for this long
+	firstPause   = time.Second     // between attempts; the pause doubles up to maxPause
+	maxPause     = 5 * time.Second // after a link comes back, the VIP may have no route for this long
 	writeTimeout = 10 * time.Second
 	closeTimeout = time.Second
 	stableAfter  = time.Minute     // a session of this duration resets the pause
@@ -33,14 +33,14 @@ const (
 // crash. The workers serve meanwhile.
 const restartTime = 10 * time.Second
 
-// handOver is a reason for ending a session, used alongside the Cease subcodes. It means that another process continues
-// the session.
+// handOver is a reason for ending a session, used alongside the Cease subcodes. This reason means that another process
+// continues the session.
 const handOver uint8 = 255
 
 // connecting is the state without a connection.
 const connecting = "connecting"
 
-// peer maintains the session with one router, and reconnects whenever it fails.
+// peer maintains the session with one router, and reconnects whenever the session fails.
 type peer struct {
 	speaker *Speaker
 	as      uint32
@@ -51,7 +51,7 @@ type peer struct {
 	done    chan struct{}
 
 	handover Handover     // valid once done is closed
-	tried    []netip.Addr // routers tried on the interface since the last session; only run uses it
+	tried    []netip.Addr // routers tried on the interface since the last session; only run uses this field
 
 	mu        sync.Mutex // guards the fields below
 	prefixes  []netip.Prefix
@@ -61,8 +61,8 @@ type peer struct {
 	link      *bfd.Link // nil if the peer has no BFD session
 }
 
-// start connects to a router, or continues a session with it. If after is set, it first
-// waits for the end of the previous session with this router.
+// start connects to a router, or continues a session with the router. If the channel after is not nil, the new peer
+// first waits on that channel for the end of the previous session with this router.
 func (s *Speaker) start(as uint32, c config.BGPPeer, h *Handover, after <-chan struct{}) *peer {
 	p := &peer{speaker: s, as: as, config: c, wake: make(chan struct{}, 1), done: make(chan struct{}),
 		handover: Handover{AS: as, Config: c},
@@ -141,7 +141,7 @@ func (p *peer) run(h *Handover, after <-chan struct{}) {
 	}
 }
 
-// rest waits before the next connection attempt. It returns early if BFD finds the router again.
+// rest waits before the next connection attempt. The wait ends early if BFD finds the router again.
 func (p *peer) rest(pause time.Duration) {
 	end := time.NewTimer(pause)
 	defer end.Stop()
@@ -161,7 +161,7 @@ func (p *peer) rest(pause time.Duration) {
 	}
 }
 
-// address returns the router's address. It is zero if no router has responded on the interface yet.
+// address returns the router's address, or the zero value if no router has responded on the interface yet.
 func (p *peer) address() netip.Addr {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -200,9 +200,9 @@ func (p *peer) bfd() *bfd.Link {
 	return p.link
 }
 
-// runSession runs a session until it fails or the peer ends, and then closes the connection. It delays the first routes
-// until BFD is up, because the router cannot detect a failure before that. If the node died in that window, the router
-// would send it traffic until the hold time expired.
+// runSession runs a session until the session fails or the peer ends, and then closes the connection. The first routes
+// are delayed until BFD is up, because the router cannot detect a failure without BFD. If the node announced routes and
+// died before BFD was up, the router would keep sending traffic to the dead node until the hold time expired.
 func (p *peer) runSession(conn *net.TCPConn, s *Session) error {
 	defer conn.Close()
 	in := newReader(conn)
@@ -302,7 +302,7 @@ func (p *peer) bfdState() bfd.State {
 	return state
 }
 
-// routes returns the wanted routes with their next hops, and the families without one.
+// routes returns the wanted routes with their next hops, and the families that have no next hop.
 func (p *peer) routes(conn *net.TCPConn, s *Session) (routes map[netip.Prefix]netip.Addr, missing []string) {
 	p.mu.Lock()
 	prefixes, given := p.prefixes, p.hasRoutes
@@ -399,7 +399,7 @@ func (p *peer) failed(err error) {
 // bfdPatience is the time that BFD gets to come up after the connection.
 const bfdPatience = 10 * time.Second
 
-// status returns the state with its problems.
+// status returns the session's state and problems.
 func (p *peer) status() api.BGPPeer {
 	link := p.bfd()
 	p.mu.Lock()

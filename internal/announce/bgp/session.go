@@ -1,13 +1,13 @@
 // Package bgp makes routers send the packets for a virtual IP address (VIP) to this node. If several nodes announce the
-// same VIP, a router spreads its traffic over them (ECMP). A node that drains withdraws its route. The package never
-// accepts routes. Unlike sessions in a routing library, its sessions survive an upgrade of the process.
+// same VIP, a router spreads the VIP's traffic over those nodes (ECMP). A node that drains withdraws its route. The
+// package never accepts routes. Unlike sessions in a routing library, this package's sessions survive an upgrade of the
+// process.
 //
 //	speaker := bgp.NewSpeaker(logEvent)
 //	speaker.Announce(settings, vips) // the whole list, after each change
 //
-// Session is the state machine of one BGP session (RFC 4271), without sockets and clocks.
-// A Speaker connects to the configured routers, runs a session with each, and can hand the
-// open ones over to another process.
+// Session is the state machine of one BGP session (RFC 4271), without sockets and clocks. A Speaker connects to the
+// configured routers, runs a session with each router, and can hand the open sessions over to another process.
 package bgp
 
 import (
@@ -22,7 +22,7 @@ import (
 
 // Timers of a session.
 const (
-	holdTime     = 90 * time.Second // proposed; the peer may choose a shorter one
+	holdTime     = 90 * time.Second // proposed; the peer may choose a shorter hold time
 	openHoldTime = 30 * time.Second // until the session is established
 	minHoldTime  = 3 * time.Second  // RFC 4271, section 4.2
 )
@@ -42,15 +42,15 @@ type Terms struct {
 	AS, PeerAS  uint32
 	RouterID    netip.Addr
 	Communities [][]uint32
-	// RestartTime is how long the peer keeps the routes after the end of a session, if it
-	// supports graceful restart. With 0, it removes them at once.
+	// RestartTime is how long a peer that supports graceful restart keeps the routes after the end of a session. With
+	// 0, the peer removes the routes at once.
 	RestartTime time.Duration
 	// OverIPv6 is set if the connection uses IPv6. This node then offers IPv6 next hops for IPv4 routes.
 	OverIPv6 bool
 }
 
-// Session is the state machine of a session. Its fields are exported, so that another
-// process can continue it: after json.Unmarshal, call Resume.
+// Session is the state machine of a session. The fields are exported, so that another process can continue the session
+// by calling json.Unmarshal and then Resume.
 type Session struct {
 	Terms
 	State    State
@@ -78,7 +78,7 @@ func NewSession(t Terms, now time.Time) *Session {
 	return s
 }
 
-// Resume continues a session that another process began. It restarts the timers and sends a KEEPALIVE at once.
+// Resume continues a session that another process began. Resume restarts the timers and sends a KEEPALIVE at once.
 func (s *Session) Resume(now time.Time) {
 	s.heard, s.sent = now, now
 	if s.Announced == nil {
@@ -142,7 +142,7 @@ func (s *Session) handle(b []byte, now time.Time) error {
 	s.heard = now
 	switch kind := b[18]; {
 	case kind == bgp.BGP_MSG_UPDATE && s.State == Established:
-		return nil // this node accepts no routes, so it does not parse them
+		return nil // this node accepts no routes, so updates are not parsed
 	case kind == bgp.BGP_MSG_NOTIFICATION:
 		return readNotification(b[bgp.BGP_HEADER_LENGTH:])
 	}
@@ -235,8 +235,8 @@ func (s *Session) Next() time.Time {
 	return keepAlive
 }
 
-// Announce changes the routes of the peer to the given ones, with their next hops. It does
-// nothing until the session is established, so call it again after each message.
+// Announce replaces the peer's routes with the given routes, each mapped to its next hop. Announce does nothing until
+// the session is established, so call it again after each message.
 func (s *Session) Announce(routes map[netip.Prefix]netip.Addr) {
 	if s.State != Established {
 		return

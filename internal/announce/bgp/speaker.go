@@ -17,8 +17,7 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// Speaker runs a session with each configured router. Its methods may be called
-// concurrently.
+// Speaker runs a session with each configured router. The methods of Speaker may be called concurrently.
 type Speaker struct {
 	note func(lb.Event)
 	bfd  bfd.Monitor
@@ -31,8 +30,7 @@ type Speaker struct {
 	closed    bool
 }
 
-// NewSpeaker returns a speaker without routers. It reports the beginning and the end of
-// sessions to note.
+// NewSpeaker returns a speaker without routers. The speaker calls note when a session begins or ends.
 func NewSpeaker(note func(lb.Event)) *Speaker {
 	return &Speaker{note: note, nextHops: nextHops, peers: map[string]*peer{}}
 }
@@ -48,8 +46,8 @@ type Handover struct {
 	Config config.BGPPeer `json:"config"`
 }
 
-// Resume continues the sessions of a previous process, and owns the sockets. Their routes stay
-// until the first call of Announce, which also ends the sessions whose settings have changed.
+// Resume continues the sessions of a previous process, and takes ownership of the sockets. The sessions' routes stay
+// until the first call of Announce. That call also ends the sessions whose settings have changed.
 func (s *Speaker) Resume(previous []Handover) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -58,8 +56,7 @@ func (s *Speaker) Resume(previous []Handover) {
 	}
 }
 
-// Announce changes the routers and the announced addresses. It does not wait for the
-// routers.
+// Announce changes the routers and the announced addresses, without waiting for the routers.
 func (s *Speaker) Announce(c *config.BGPSettings, addresses []netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -136,8 +133,8 @@ const (
 	pollEvery       = 10 * time.Millisecond
 )
 
-// Withdraw removes all routes for good, and returns when the routers no longer send
-// traffic, or after a few seconds. Without a session it returns at once.
+// Withdraw removes all routes for good. It then waits until the routers no longer send traffic, but at most a few
+// seconds. If there is no session, Withdraw does not wait.
 func (s *Speaker) Withdraw(ctx context.Context) {
 	s.mu.Lock()
 	s.withdrawn = true

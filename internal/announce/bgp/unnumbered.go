@@ -27,8 +27,9 @@ var (
 	allRouters = netip.MustParseAddr("ff02::2")
 )
 
-// locate returns the router's address. For a peer that is configured by interface, it searches again before each
-// connection. A replaced router has a different address, and a restarted router has forgotten this node's address.
+// locate returns the router's address. For a peer that is configured by interface, locate searches again before each
+// connection, because a replaced router has a different address and a restarted router has forgotten this node's
+// address.
 func (p *peer) locate() (netip.Addr, error) {
 	if p.config.Interface == "" {
 		return p.config.Address, nil
@@ -53,8 +54,9 @@ func (p *peer) locate() (netip.Addr, error) {
 	return router, nil
 }
 
-// watchInterface shuts down the read side of conn if its interface is removed or recreated, until stop is called. The
-// kernel reports no error in that case, so the session would otherwise last until its hold time expires.
+// watchInterface shuts down the read side of conn if the connection's interface is removed or recreated. The watch
+// lasts until stop is called. The kernel reports no error when an interface goes, so without the watch the session
+// would last until its hold time expires.
 func (p *peer) watchInterface(conn *net.TCPConn) (stop func()) {
 	ctx, stop := context.WithCancel(p.ctx)
 	if p.config.Interface == "" {
@@ -91,7 +93,7 @@ const watchEvery = 2 * time.Second
 const maxTried = 64
 
 // findRouter returns the link-local address, with zone, of a router on an interface. Other hosts that forward packets
-// respond too, so it returns an address from tried only if no untried host responds.
+// respond too, so findRouter returns an address from tried only if no untried host responds.
 func findRouter(ctx context.Context, name string, tried []netip.Addr) (netip.Addr, error) {
 	i, conn, err := listenAt(name)
 	if err != nil {
@@ -146,10 +148,10 @@ func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
 }
 
 // solicit sends three messages (RFC 4861, section 4).
-//   - A router advertisement, because FRR accepts a session only from an address that has advertised itself. Its
-//     lifetime is 0, so this node does not become a default router.
+//   - A router advertisement, because FRR accepts a session only from an address that has advertised itself. The
+//     advertised lifetime is 0, so this node does not become a default router.
 //   - A router solicitation, which finds routers that advertise themselves.
-//   - An echo request, which finds routers that do not.
+//   - An echo request, which finds routers that do not advertise themselves.
 func solicit(conn *icmp.PacketConn, i *net.Interface) error {
 	var source []byte // the option with the link-layer address
 	if len(i.HardwareAddr) == 6 {
@@ -170,8 +172,8 @@ func solicit(conn *icmp.PacketConn, i *net.Interface) error {
 	return send(allRouters, ipv6.ICMPTypeRouterSolicitation, append(make([]byte, 4), source...))
 }
 
-// awaitRouter returns the first router that responds and is not among tried. At the deadline of conn it
-// returns one of tried that has responded, or the zero address.
+// awaitRouter returns the first router that responds and is not among tried. If no such router responds by the deadline
+// of conn, the result is a router from tried that has responded, or else the zero address.
 func awaitRouter(conn *icmp.PacketConn, tried []netip.Addr) netip.Addr {
 	first := len(tried) // index of the responder that was tried longest ago
 	b := make([]byte, 1)
