@@ -15,8 +15,8 @@ const (
 	probeEvery = 150 * time.Millisecond
 	// retryAfter is the pause before probing again for an address that a foreign host is using.
 	retryAfter = 2 * time.Second
-	// yieldFor is how long a node keeps replying after another node became the owner. It covers the new owner's
-	// probing, so that some node replies at all times.
+	// yieldFor is how long a node keeps replying after another node became the owner. This period covers the new
+	// owner's probing, so that some node replies at all times.
 	yieldFor      = 2 * time.Second
 	announceEvery = time.Minute
 	defendEvery   = 10 * time.Second // between announcements against a foreign host (RFC 5227, section 2.4)
@@ -25,13 +25,12 @@ const (
 
 const conflictEvent = "vip.conflict"
 
-// pauses are the delays between the first announcements of a VIP, which are repeated because one may be lost. The
-// second pause ends after the programs of a dead previous owner have stopped replying (LOOPS_FAILED_AFTER in
+// pauses are the delays between the first announcements of a VIP. The announcement is repeated because a frame may be
+// lost. The second pause ends after the programs of a dead previous owner have stopped replying (LOOPS_FAILED_AFTER in
 // bpf/resolve.h). The last pause ends after a live previous owner has stopped replying.
 var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
 
-// claims decides for which VIPs this node probes, replies and sends announcements. It uses
-// no clock and no I/O.
+// claims decides for which VIPs this node probes, replies and sends announcements. The type uses no clock and no I/O.
 type claims struct {
 	byVIP      map[netip.Addr]*claim
 	assignment steering.Assignment
@@ -46,7 +45,7 @@ type claim struct {
 	announced time.Time // the last announcement
 
 	foreign  string    // MAC address of a foreign host that replies
-	heard    time.Time // when it last did
+	heard    time.Time // when the foreign host last replied
 	reported bool
 }
 
@@ -60,7 +59,7 @@ type output struct {
 func newClaims(held []netip.Addr, now time.Time) *claims {
 	c := &claims{byVIP: map[netip.Addr]*claim{}}
 	for _, vip := range held {
-		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)} // assign announces them
+		c.byVIP[vip] = &claim{state: steering.ClaimReplying, dueAt: now.Add(announceEvery)} // assign announces these VIPs
 	}
 	return c
 }
@@ -94,8 +93,8 @@ func (c *claims) assign(a steering.Assignment, now time.Time) {
 	}
 }
 
-// relink handles a change of the links or their MAC addresses. Probes and announcements begin again,
-// because hosts may have missed the earlier ones.
+// relink handles a change of the links or their MAC addresses. Probes and announcements begin again, because hosts may
+// have missed the earlier frames.
 func (c *claims) relink(linked bool, now time.Time) {
 	c.unlinked = !linked
 	for _, one := range c.byVIP {
@@ -111,7 +110,7 @@ func (c *claims) hear(m message, now time.Time) {
 	switch {
 	case one == nil || one.state == steering.ClaimYielding:
 	case c.assignment.Peers[mac] != "":
-		if one.state == steering.ClaimReplying { // hosts may have stored its MAC address
+		if one.state == steering.ClaimReplying { // hosts may have stored the other host's MAC address
 			one.dueAt = earlier(one.dueAt, now.Add(time.Second))
 		}
 	case one.state == steering.ClaimReplying:
@@ -119,8 +118,8 @@ func (c *claims) hear(m message, now time.Time) {
 		one.dueAt = earlier(one.dueAt, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
 	default:
-		// Just after its start, a node does not know its peers' MAC addresses yet. So it reports a conflict only if the
-		// same host also answers a later probe.
+		// Just after starting, a node does not know its peers' MAC addresses yet. So the node reports a conflict only
+		// if the same host also answers a later probe.
 		if again := one.foreign == mac && now.Sub(one.heard) >= retryAfter; again {
 			c.reportConflict(m.vip, one, "has the address, so this node does not reply for it")
 		} else if one.foreign == mac && !one.reported {
@@ -160,7 +159,7 @@ func (c *claims) advance(vip netip.Addr, one *claim, now time.Time) []output {
 			lb.Event{Kind: "vip.released", Subject: vip.String(), Detail: "another node replies to ARP and neighbour discovery"})
 		return nil
 	case c.unlinked:
-		one.dueAt = now.Add(announceEvery) // relink brings this forward when a link returns
+		one.dueAt = now.Add(announceEvery) // relink brings this time forward when a link comes back
 		return nil
 	case one.state != steering.ClaimReplying && one.sent < probes:
 		one.sent, one.dueAt = one.sent+1, now.Add(probeEvery)

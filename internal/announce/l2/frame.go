@@ -29,7 +29,7 @@ var (
 // message is a received ARP or neighbour discovery message about an address.
 type message struct {
 	vip    netip.Addr
-	asks   bool       // it looks up the address
+	asks   bool       // the message is a lookup of the address
 	sender netip.Addr // who is asking; unspecified for a host that has no address yet
 	mac    net.HardwareAddr
 }
@@ -44,8 +44,8 @@ func probe(mac net.HardwareAddr, vip netip.Addr) []byte {
 	return neighbourFrame(solicitation, 0, mac, groupMAC(group), netip.IPv6Unspecified(), group, vip, 0)
 }
 
-// announcements returns frames that update the caches of all hosts. Some hosts accept only
-// requests, others only replies (RFC 5227, section 3).
+// announcements returns frames that update the caches of all hosts. Both a request and a reply are needed for ARP,
+// because some hosts accept only requests and others only replies (RFC 5227, section 3).
 func announcements(mac net.HardwareAddr, vip netip.Addr) [][]byte {
 	if vip.Is4() {
 		return [][]byte{arp(arpRequest, mac, vip, broadcast, noMAC, vip), arp(arpReply, mac, vip, broadcast, mac, vip)}

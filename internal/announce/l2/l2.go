@@ -1,9 +1,9 @@
 // Package l2 makes VIPs reachable in a LAN whose router has no routes for them: one node
 // replies to ARP and neighbour discovery for each VIP.
 //
-// The cluster assigns the VIPs. Before an Announcer claims a VIP, it probes for the address, and backs off if a foreign
-// host is using it. BPF programs answer the lookups (Options.ReplyFor), so that replies continue without this process.
-// The Announcer answers any lookups that the programs let through.
+// The cluster assigns the VIPs. Before claiming a VIP, an Announcer probes for the address, and backs off if a foreign
+// host is using the address. BPF programs answer the lookups (Options.ReplyFor), so that replies continue without this
+// process. The Announcer answers any lookups that the programs let through.
 //
 // All methods may be called concurrently. Start reading at Open and Run. The decisions are made in claims.go.
 package l2
@@ -32,10 +32,10 @@ type Options struct {
 	Log      *slog.Logger
 }
 
-// Announcer replies to lookups of the VIPs that it is assigned.
+// Announcer replies to lookups of the VIPs that are assigned to this node.
 type Announcer struct {
 	options  Options
-	monitor  *netdev.Monitor // nil while it cannot be opened
+	monitor  *netdev.Monitor // nil while the monitor cannot be opened
 	layout                   // owned by Run
 	received chan received
 	wake     chan struct{}
@@ -67,7 +67,7 @@ func Open(o Options) *Announcer {
 	return a
 }
 
-// Assign replaces the assignment. It does not wait.
+// Assign replaces the assignment, without waiting for the change to take effect.
 func (a *Announcer) Assign(to steering.Assignment) {
 	a.mu.Lock()
 	a.assigned = &to
@@ -120,7 +120,7 @@ func (a *Announcer) close() {
 	a.receivers.Wait()
 }
 
-// assign passes the assigned VIPs to the claims. It leaves out VIPs that belong to a network in which this node does
+// assign passes the assigned VIPs to the claims. A VIP is left out if it belongs to a network in which this node does
 // not announce.
 func (a *Announcer) assign() {
 	a.mu.Lock()
@@ -181,8 +181,7 @@ func (a *Announcer) refresh() {
 	a.mu.Unlock()
 }
 
-// receive starts the receivers of a link. If Run is busy, messages are dropped, and the hosts
-// repeat them.
+// receive starts the receivers of a link. If Run is busy, messages are dropped, and their senders repeat them.
 func (a *Announcer) receive(l *link) {
 	deliver := func(m message) {
 		select {
@@ -212,8 +211,8 @@ func (a *Announcer) handle(r received) {
 	}
 }
 
-// step advances the claims that are due, and returns the time of the next step. It updates the programs first, so that
-// they already reply when hosts receive the announcement.
+// step advances the claims that are due, and returns the time of the next step. The BPF programs are updated first, so
+// that they already reply when hosts receive the announcement.
 func (a *Announcer) step() time.Time {
 	before := a.claims.replying()
 	due, next := a.claims.step(time.Now())

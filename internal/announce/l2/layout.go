@@ -38,8 +38,9 @@ func networksOf(addresses []netip.Prefix) (networks []netip.Prefix) {
 	return networks
 }
 
-// setNetworks replaces the networks of a link. If the link has no network left for an IP version, it keeps its old
-// networks of that version. This stops VIPs from moving to other networks while an interface lacks its addresses.
+// setNetworks replaces the networks of a link. If the link has no network left for an IP version, the link keeps its
+// old networks of that version. Keeping them stops VIPs from moving to other networks while an interface lacks its
+// addresses.
 func (l *link) setNetworks(now []netip.Prefix) {
 	l.missing = false
 	l.networks = append(slices.DeleteFunc(l.networks, func(p netip.Prefix) bool { return hasVersion(now, p.Addr()) }), now...)
@@ -50,7 +51,7 @@ func hasVersion(networks []netip.Prefix, of netip.Addr) bool {
 }
 
 // homes returns the links on which a VIP is currently announced. If several links are in the same LAN, only the first
-// working one is used.
+// working link is used.
 func (y *layout) homes(vip netip.Addr) (homes []*link) {
 	for _, l := range y.candidates(vip) {
 		if l.frames != nil && !slices.ContainsFunc(homes, l.sharesLAN) {
@@ -79,7 +80,7 @@ func (y *layout) candidates(vip netip.Addr) (found []*link) {
 	return found
 }
 
-// longestMatch returns the length of the smallest network that contains an address, or -1.
+// longestMatch returns the prefix length of the smallest network that contains an address, or -1.
 func longestMatch(networks []netip.Prefix, address netip.Addr) int {
 	bits := -1
 	for _, p := range networks {
@@ -96,8 +97,8 @@ func (l *link) sharesLAN(earlier *link) bool {
 		slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return slices.Contains(earlier.networks, p) })
 }
 
-// noteTwin records that a frame of this host has arrived on a link, and reports whether that reveals
-// two links in one LAN.
+// noteTwin records that a frame sent by this host has arrived on a link, and reports whether the frame reveals two
+// links in one LAN.
 func (y *layout) noteTwin(on *link, from net.HardwareAddr) bool {
 	sender := slices.IndexFunc(y.links, func(l *link) bool { return l != on && slices.Equal(l.mac, from) })
 	if sender < 0 || slices.Equal(on.mac, from) { // VLANs have the address of their parent
@@ -123,7 +124,7 @@ func (y *layout) byInterface(vips []netip.Addr) map[int][]netip.Addr {
 	return all
 }
 
-// moved reports whether any VIP is announced on different links than at the last call. Hosts then need new
+// moved reports whether any VIP is announced on different links than at the last call. If so, hosts need new
 // announcements.
 func (y *layout) moved(replies map[int][]netip.Addr) bool {
 	before, now := homesByVIP(y.replies), homesByVIP(replies)

@@ -15,20 +15,20 @@ import (
 
 // link is an interface with the sockets that send and receive ARP and neighbour discovery.
 type link struct {
-	name  string // as configured; for a port, the other fields describe its bond or bridge
+	name  string // as configured; for a port, the other fields describe the port's bond or bridge
 	index int
 	mac   net.HardwareAddr
 
 	networks []netip.Prefix // last known networks, kept because addresses may vanish with the link
 	missing  bool           // the interface has never existed, so its networks are unknown
-	twin     *link          // an earlier link whose frames arrive at this one
+	twin     *link          // an earlier link whose frames arrive at this link
 
 	frames *os.File // sends all frames and receives ARP; nil while the interface is missing
 	icmp   *os.File // receives neighbour discovery; nil without IPv6
 }
 
-// refresh updates l from the interface's current state. It reports whether it opened new sockets, for example because
-// the name now refers to a different interface.
+// refresh updates l from the interface's current state. The result is true if refresh opened new sockets, for example
+// because the name now refers to a different interface.
 func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 	named := h.Named(l.name)
 	if named == nil {
@@ -66,7 +66,7 @@ func (l *link) refresh(h *netdev.Host) (opened bool, err error) {
 func (l *link) close() {
 	for _, f := range []*os.File{l.frames, l.icmp} {
 		if f != nil {
-			f.Close() // ends its receiver
+			f.Close() // ends the goroutine that receives from f
 		}
 	}
 	l.frames, l.icmp, l.twin = nil, nil, nil
@@ -85,8 +85,8 @@ func openFrames(index int) (*os.File, error) {
 	return os.NewFile(uintptr(fd), "arp"), nil
 }
 
-// openICMP opens a socket for neighbour discovery. A packet socket would inspect every IPv6
-// packet.
+// openICMP opens an ICMPv6 socket for neighbour discovery. A packet socket is not used, because it would have to
+// inspect every IPv6 packet.
 func openICMP(index int) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.IPPROTO_ICMPV6)
 	if err != nil {
