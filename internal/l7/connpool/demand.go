@@ -28,7 +28,7 @@ const newShare = 20
 func isTurnOfNew(sinceNew int) bool { return sinceNew >= newShare-1 }
 
 // Demand counts each client network's requests while a pool is at a limit. The zero value is ready to use. All methods
-// may be called concurrently, and take loop times.
+// may be called concurrently, and their time arguments are loop times.
 type Demand struct {
 	mu       sync.Mutex
 	requests map[netip.Addr]int
@@ -40,12 +40,12 @@ type Demand struct {
 const (
 	halfLife    = 15 * time.Second
 	maxNetworks = 4096
-	// A client is heavy if it has made more requests than a large page needs, and many times the average of the other
-	// clients.
+	// A client is heavy if it has made more requests than a large page needs, and also many times more requests than
+	// the average of the other clients.
 	heavyRequests, heavyFactor = 100, 8
 )
 
-// Add counts a request, and reports whether its client is heavy.
+// Add counts a request, and reports whether the request's client is heavy.
 func (d *Demand) Add(network netip.Addr, now time.Duration) (isHeavy bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

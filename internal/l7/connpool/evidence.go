@@ -7,11 +7,12 @@ import (
 )
 
 // This file detects a queue inside a pool's backends. High latency alone proves nothing, because a request may just be
-// waiting for another service. In a queue, even the fastest responses are slow (the test that CoDel uses, RFC 8289),
-// and their latency rises step by step with the number of requests ahead of them.
+// waiting for another service. A queue has two signs. Even the fastest responses are slow (the test that CoDel uses,
+// RFC 8289), and latency rises step by step with the number of requests that are ahead.
 
-// A Class is a group of similar requests. Each class is judged separately, so that static files, which bypass the
-// application's queue, neither hide that queue nor have to wait for it.
+// A Class is a group of similar requests. Each class is judged separately, because some requests, such as those for
+// static files, bypass the application's queue. Such requests should neither hide the queue nor have to wait because of
+// the queue.
 type Class uint8
 
 const classes = 16
@@ -38,7 +39,7 @@ const (
 	groupSize, groupTime = 5, 100 * time.Millisecond
 )
 
-// history records the latency of a class's responses while no limit applied to it.
+// history records the latency of a class's responses while no limit applied to the class.
 type history struct {
 	lastFast  atomic.Int64  // loop time of the last response below slowResponse
 	usual     time.Duration // tracks the median latency, changing by at most 10 % a second
@@ -46,7 +47,7 @@ type history struct {
 	samples   int
 }
 
-// isDue reports whether add needs another fast response. It is the only method that may run without Limit.mu.
+// isDue reports whether add needs another fast response. isDue is the only method that may run without Limit.mu.
 func (h *history) isDue(now time.Duration) bool {
 	return now-time.Duration(h.lastFast.Load()) > groupTime/4
 }
@@ -61,7 +62,7 @@ func (h *history) add(latency, now time.Duration) {
 	if now-h.sampledAt < 2*groupTime {
 		return
 	}
-	// The first samples move the estimate in large steps, because the very first one may be unusual.
+	// The first samples move the estimate in large steps, because the very first sample may be unusual.
 	h.sampledAt, h.samples = now, min(h.samples+1, 50)
 	if h.samples == 1 {
 		h.usual = latency
@@ -91,13 +92,13 @@ func (g group) load() float64 { return g.loads / float64(g.count) }
 // trend tracks how latency has risen across the groups since the last fast response.
 type trend struct {
 	current     group
-	first, step group // the group where the rise began, and the one at its latest step
+	first, step group // the group where the rise began, and the group at the rise's latest step
 	steps       int
 	usual       time.Duration // history.usual when the rise began
 	responses   int           // responses since first ended
 }
 
-// add counts a slow response, and reports whether it completes the evidence.
+// add counts a slow response, and reports whether that response completes the evidence.
 func (t *trend) add(r Response, now, lastFast, usual time.Duration) bool {
 	g := &t.current
 	if lastFast >= g.began {
@@ -130,8 +131,8 @@ func (t *trend) add(r Response, now, lastFast, usual time.Duration) bool {
 	return false
 }
 
-// isGradual reports whether the latency has risen by less than 0.2 s per second. Such a rise is ambiguous: a load of
-// 110 % causes it, but so does a slowdown in a service behind the backends.
+// isGradual reports whether the latency has risen by less than 0.2 s per second. Such a rise is ambiguous, because the
+// cause may be either a load of 110 % or a slowdown in a service behind the backends.
 func (t *trend) isGradual() bool {
 	return t.step.second-t.first.second < (t.step.ended-t.first.ended)/5
 }
@@ -141,7 +142,7 @@ func (t *trend) rate() float64 {
 	return float64(t.responses) / (t.step.ended - t.first.ended).Seconds()
 }
 
-// noteSlow records a slow response. It returns the trend that now shows a queue, or nil.
+// noteSlow records a slow response, and returns the trend that now shows a queue, or nil.
 func (e *evidence) noteSlow(r Response, now time.Duration) *trend {
 	usual := e.history[r.Class].usual
 	var anyFast int64
@@ -157,8 +158,8 @@ func (e *evidence) noteSlow(r Response, now time.Duration) *trend {
 	return nil
 }
 
-// queueing returns a bit mask of the classes that are probably queueing: all except those that stayed fast while t
-// rose.
+// queueing returns a bit mask of the classes that are probably queueing. These are all classes except the ones that
+// stayed fast during the rise t.
 func (e *evidence) queueing(t *trend) (bits uint32) {
 	for c := range classes {
 		own := &e.byClass[c]

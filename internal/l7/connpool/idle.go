@@ -10,29 +10,29 @@ import (
 // This file keeps the idle connections to one server, in a stack per thread.
 //
 // Each idle connection needs a permit, and an IdleCount counts the permits of all stacks against a common limit. A
-// thread may keep a connection's permit while it uses the connection, so that a request writes only to its own thread's
+// thread may keep a connection's permit while using the connection, so that a request writes only to the thread's own
 // stack. The count is then higher than the number of idle connections. A caller that needs the exact number passes
 // false for keep.
 //
 // All methods may be called concurrently, unless they name a thread. Start at IdleStack.Push.
 
-// IdleCount counts the idle connections plus the kept permits. It fills a cache line.
+// IdleCount counts the idle connections plus the kept permits. The struct fills a cache line.
 type IdleCount struct {
 	permits atomic.Int64
 	holders [4]atomic.Uint64 // bit i is set if thread i's stack may hold a permit; covers the first 256 threads
 	_       [24]byte
 }
 
-// IdleStack holds one thread's idle connections. The newest is used next, so that surplus connections stay idle and
-// time out.
+// IdleStack holds one thread's idle connections. The newest connection is used next, so that surplus connections stay
+// idle and time out.
 type IdleStack[C comparable] struct {
-	mu    sync.Mutex // guards conns, the connections in it, and kept
+	mu    sync.Mutex // guards conns, the connections in conns, and kept
 	conns []C
 	kept  int32 // permits without a connection
 	first [1]C  // the initial storage for conns, in the same cache line
 }
 
-// Push adds c to the stack of a thread, and reports whether it got a permit within limit.
+// Push adds c to the stack of a thread, and reports whether c got a permit within limit.
 func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -55,7 +55,7 @@ func (s *IdleStack[C]) Push(n *IdleCount, thread int, c C, limit int, keep bool)
 	return true
 }
 
-// Take removes the newest connection that is usable. It returns the zero value if there is none.
+// Take removes and returns the newest usable connection, or the zero value if no connection is usable.
 func (s *IdleStack[C]) Take(n *IdleCount, keep bool, usable func(C) bool) C {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -69,8 +69,8 @@ func (s *IdleStack[C]) Take(n *IdleCount, keep bool, usable func(C) bool) C {
 	return c
 }
 
-// Steal is like Take, for another thread's stack. It never keeps the connection's permit. It calls detach before the
-// owning thread can notice that the connection is gone.
+// Steal is like Take, for another thread's stack. Steal never keeps the connection's permit, and calls detach before
+// the owning thread can notice that the connection is gone.
 func (s *IdleStack[C]) Steal(n *IdleCount, thread int, keep bool, usable func(C) bool, detach func(C)) C {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,8 +155,8 @@ func (s *IdleStack[C]) returnPermits(n *IdleCount) {
 // Load returns the number of permits.
 func (n *IdleCount) Load() int64 { return n.permits.Load() }
 
-// Holders yields the other threads whose stacks may hold a permit. It starts after thread, so that threads search in
-// different orders.
+// Holders yields the other threads whose stacks may hold a permit. The sequence starts after the given thread, so that
+// threads search in different orders.
 func (n *IdleCount) Holders(thread, threads int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		var words [len(n.holders)]uint64

@@ -10,24 +10,24 @@ import (
 )
 
 // Limit is an adaptive concurrency limit. It finds how many requests one process may have in progress at an overloaded
-// pool, so that the rest wait in the proxy. It is off until responses show a queue in the backends, and turns off again
-// when no request has had to wait for a few seconds.
+// pool, so that further requests wait in the proxy. The limit is off until responses show a queue in the backends, and
+// turns off again when no request has had to wait for a few seconds.
 //
 // Like the congestion window of FAST TCP (Wei et al., 2006), the limit is the throughput times a target latency. For
 // example, a pool that serves 120 requests a second gets a limit of 36 for a target of 300 ms. If latency is above the
 // target, the limit falls. If the throughput then falls too but the latency does not, the requests are slow for another
-// reason, and the target doubles until the limit no longer delays them.
+// reason. In that case the target doubles until the limit no longer delays the requests.
 //
-// Processes and nodes exchange no messages. They all see the same queue, and choose their targets from the same short
-// list. A process with a lower target than the others loses throughput to them, so it raises its target until all
+// Processes and nodes exchange no messages. All processes see the same queue, and choose their targets from the same
+// short list. A process with a lower target loses throughput to the other processes, so it raises its target until all
 // targets match.
 //
-// The zero value is ready to use. All methods may be called concurrently, and take loop times.
+// The zero value is ready to use. All methods may be called concurrently, and their time arguments are loop times.
 type Limit struct {
 	limited atomic.Uint32 // a bit for each Class that needs a permit; 0 while the limit is off
 	queued  atomic.Uint32 // a bit for each Class that has a long queue in the backends but needs no permit
-	// queuedUntil is when queued expires. An expiry is needed because only a fast response can prove that the queue has
-	// gone, and none comes if the class gets no more requests.
+	// queuedUntil is when the bits in queued expire. An expiry is needed because only a fast response can prove that
+	// the queue has gone, and no such response comes if the class gets no more requests.
 	queuedUntil atomic.Int64
 	history     [classes]history
 
@@ -37,7 +37,8 @@ type Limit struct {
 	episode
 
 	queueEndsBelow time.Duration // a faster response clears its class's bit in queued
-	// refuted is a latency that turned out not to be caused by a queue. Until refutedUntil, new targets start above it.
+	// refuted is a latency that turned out not to be caused by a queue. Until refutedUntil, new targets start above
+	// that latency.
 	refuted, refutedUntil time.Duration
 }
 
@@ -55,21 +56,21 @@ type episode struct {
 	lastLatency            time.Duration // the latency measured by the previous round
 	lastMinute             int64         // the wall-clock minute in which the previous round ended
 	lastFull, lastResponse time.Duration
-	sinceNew               int // permits issued since one last went to a new client
+	sinceNew               int // permits issued since a new client last got a permit
 }
 
 // round collects the responses to the requests that were sent with the current window.
 type round struct {
 	began     time.Duration
-	first     uint64 // the number of its first permit
+	first     uint64 // the number of the round's first permit
 	latencies []time.Duration
 	loads     int
 	responses int // includes responses to requests from earlier rounds
 }
 
 const (
-	// minTarget is short enough for a visitor. In a pool where a request takes 100 ms, it leaves two requests waiting
-	// for each worker.
+	// minTarget is short enough for a visitor. In a pool where a request takes 100 ms, this target leaves two requests
+	// waiting for each backend worker.
 	minTarget = 300 * time.Millisecond
 	// anchor is the fraction of the window that is based on the capacity instead of the last round.
 	anchor             = 0.15
@@ -81,14 +82,14 @@ const (
 // Permit lets a request pass the Limit. The zero value means no permit.
 type Permit struct {
 	number uint64
-	load   int // permits in use when it was issued, including itself
+	load   int // permits in use when this permit was issued, including this permit
 }
 
 // Response describes a request that a backend has served.
 type Response struct {
 	Class   Class
 	Latency time.Duration // from the end of the request to the beginning of the response
-	Load    int           // the requests in progress at its backend when it was sent
+	Load    int           // the requests in progress at the backend when this request was sent
 	Permit  Permit
 	Time    time.Time
 }
@@ -96,7 +97,8 @@ type Response struct {
 // IsOn reports whether any request needs a permit.
 func (l *Limit) IsOn() bool { return l.limited.Load() != 0 }
 
-// SeesQueue reports whether requests that no limit applies to are waiting in the backends for over a second.
+// SeesQueue reports whether requests are waiting in the backends for over a second, in classes to which no limit
+// applies.
 func (l *Limit) SeesQueue(now time.Duration) bool {
 	return l.queued.Load() != 0 && int64(now) < l.queuedUntil.Load()
 }
@@ -112,15 +114,15 @@ func (l *Limit) NoteRequest(c Class, now time.Duration) {
 // AppliesTo reports whether the requests of a class need a permit.
 func (l *Limit) AppliesTo(c Class) bool { return l.limited.Load()>>c&1 != 0 }
 
-// NeedsResponse reports whether a response should be passed to Observe. While the limit is off, Observe needs few of the fast
-// ones, so threads seldom have to write to shared memory.
+// NeedsResponse reports whether a response should be passed to Observe. While the limit is off, Observe needs only a
+// few of the fast responses, so threads seldom have to write to shared memory.
 func (l *Limit) NeedsResponse(c Class, latency, now time.Duration) bool {
 	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
 }
 
 // Observe records a response. maxWait is how long a request may wait for a permit. The limit stays off if the target
-// latency would exceed half of maxWait. With such a target, the proxy's queue would hold fewer requests than the
-// backends' queues. If maxWait is 0, the limit is always off and only SeesQueue works.
+// latency would exceed half of maxWait, because the proxy's queue would then hold fewer requests than the backends'
+// queues. If maxWait is 0, the limit is always off and only SeesQueue works.
 func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -151,7 +153,8 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 	if t == nil {
 		return
 	}
-	// The target must allow a short queue at the backends. With no queue, their workers would often be idle.
+	// The target must allow a short queue at the backends, because with no queue the backends' workers would often be
+	// idle.
 	lowest, latency := targetFor(2*t.usual), t.step.second
 	target := lowest
 	if now < l.refutedUntil {
@@ -197,7 +200,7 @@ func (l *Limit) beginRound(window float64, now time.Duration) {
 	l.round = round{began: now, first: l.leases.next(), latencies: l.round.latencies[:0]}
 }
 
-// measure adds a response to the round, and adjusts the window at the end of it.
+// measure adds a response to the round, and adjusts the window when the round ends.
 func (l *Limit) measure(r Response, now time.Duration) {
 	l.lastResponse = now
 	d := &l.round
@@ -214,13 +217,13 @@ func (l *Limit) measure(r Response, now time.Duration) {
 		d.latencies = append(d.latencies, r.Latency)
 		d.loads += r.Permit.load
 	}
-	// The fastest responses arrive first, so a round must also wait for the others.
+	// The fastest responses arrive first, so a round must also wait for the slower responses.
 	if len(d.latencies) >= minRound && now-d.began >= 2*l.target {
 		l.beginRound(l.nextWindow(now, r.Time.Unix()/60), now)
 	}
 }
 
-// nextWindow evaluates a complete round and returns the window for the next one.
+// nextWindow evaluates a complete round and returns the window for the next round.
 func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	d := &l.round
 	slices.Sort(d.latencies)
@@ -233,8 +236,8 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 		l.limited.Store(0)
 	}
 	l.doubted = 0
-	// Once a minute, try a lower target, because the reason for the higher one may have gone. All processes try at the
-	// same time. A process that tried alone would just lose its share to the others.
+	// Once a minute, try a lower target, because the reason for the higher target may have gone. All processes try at
+	// the same time, because a process that tried alone would just lose its share to the others.
 	if minute != l.lastMinute {
 		l.lastMinute, l.target = minute, max(l.lowest, l.target/2)
 	}
@@ -246,14 +249,15 @@ func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	if latency <= l.target || rate > l.capacity {
 		l.capacity += (rate - l.capacity) / 8
 	}
-	// The first term is the throughput by Little's law. The second keeps the shares of the processes from drifting apart.
+	// The first term is the throughput by Little's law. The second term keeps the shares of the processes from drifting
+	// apart.
 	window := ((1-anchor)*load/latency.Seconds() + anchor*min(l.capacity, 2*rate)) * l.target.Seconds()
 	return min(max(window, 0.7*l.window), 1.5*l.window)
 }
 
-// costsThroughput reports whether the limit has held the throughput down without lowering the latency. It adds up each
-// round's shortfall (a CUSUM test). For example, it returns true after two rounds at 25 % of the capacity, or after
-// eight rounds at 60 %.
+// costsThroughput reports whether the limit has held the throughput down without lowering the latency. The test adds up
+// each round's shortfall (a CUSUM test). For example, the result is true after two rounds at 25 % of the capacity, or
+// after eight rounds at 60 %.
 func (l *Limit) costsThroughput(rate float64, latency time.Duration) bool {
 	isFalling, wasFull := latency < l.lastLatency*3/4, l.lastFull >= l.round.began
 	l.lastLatency = latency
@@ -300,7 +304,7 @@ func (l *Limit) HasRoom(rank Rank, now time.Duration) bool {
 }
 
 // Acquire returns a permit unless the limit is reached. The permit ends with Release, or after four times the target
-// latency. A request that takes longer is a long poll, an upload or hung, and must not keep others out.
+// latency. A request that takes longer is a long poll or an upload, or has hung, and must not keep other requests out.
 func (l *Limit) Acquire(rank Rank, now time.Duration) (Permit, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -314,7 +318,7 @@ func (l *Limit) Acquire(rank Rank, now time.Duration) (Permit, bool) {
 	return l.leases.add(now), true
 }
 
-// Release ends a permit, unless it has ended already.
+// Release ends a permit, unless the permit has already ended.
 func (l *Limit) Release(p Permit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -323,7 +327,7 @@ func (l *Limit) Release(p Permit) {
 
 // leases tracks the permits in the order of their numbers, which start at 1.
 type leases struct {
-	given   []time.Duration // when each was given, or hasEnded
+	given   []time.Duration // when each permit was given, or hasEnded
 	removed uint64          // the number of permits before given[0]
 	held    int
 }

@@ -13,11 +13,11 @@ import (
 
 // This file applies a backend's limit across all of a node's worker processes.
 //
-// Permits mirrors one of this process's counters, such as its requests at a backend, into the memory that the workers
-// share. One process may use all the permits. Processes cannot wake each other, so a process with waiting clients polls
-// for a free permit. If that process holds less than an equal share, it also marks itself as starved. When the other
-// processes free a permit, they then leave it for the starved process. quota.Table.Collect releases the permits of a
-// killed process.
+// Permits mirrors one of this process's counters into the memory that the workers share, for example the number of
+// requests at a backend. One process may use all the permits. Processes cannot wake each other, so a process with
+// waiting clients polls for a free permit. If that process holds less than an equal share, it also marks itself as
+// starved. The other processes then leave any permit that they free for the starved process. quota.Table.Collect
+// releases the permits of a killed process.
 //
 // All methods may be called concurrently. A nil Permits has no limit. Start at Permits.Reserve.
 
@@ -59,8 +59,8 @@ type Permits struct {
 	starved    flag
 }
 
-// Count returns a Permits that mirrors local. Counts with the same name add up across processes. It returns nil if n is
-// nil.
+// Count returns a Permits that mirrors the counter local. Counts with the same name add up across processes. The result
+// is nil if n is nil.
 func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 	if n == nil {
 		return nil
@@ -69,8 +69,8 @@ func (n *Node) Count(name string, local *atomic.Int64) *Permits {
 		waiting: flag{key: n.keys.Key("waiting " + name)}, starved: flag{key: n.keys.Key("starved " + name)}}
 }
 
-// Reserve takes a permit unless the node already holds limit permits. If it succeeds, the caller may increment its
-// counter, and must then call Done.
+// Reserve takes a permit unless the node's permits have already reached limit. If Reserve succeeds, the caller may
+// increment its counter, and must then call Done.
 func (c *Permits) Reserve(limit int) bool { return c == nil || c.reserve(limit) }
 
 func (c *Permits) reserve(limit int) bool {
@@ -90,7 +90,7 @@ func (c *Permits) Done() {
 	}
 }
 
-// Settle updates the shared count. Call it after the local counter has changed.
+// Settle updates the shared count. Call Settle after the local counter has changed.
 func (c *Permits) Settle() {
 	if c != nil {
 		c.settle(0)
@@ -112,7 +112,7 @@ func (c *Permits) settle(done int) {
 	}
 }
 
-// acquire takes permits until this process has n, and reports whether it does.
+// acquire takes permits until this process holds n permits, and reports whether that number was reached.
 func (c *Permits) acquire(n, limit int) bool {
 	for len(c.held) < n {
 		use, ok := c.table.Acquire(c.key, limit)
@@ -138,7 +138,7 @@ func (c *Permits) hasRoom(limit int) bool {
 	return c.table.Uses(c.key) < limit && !c.yields()
 }
 
-// IsWanted reports whether another process is starved, so that this one should free the permits that it does not use.
+// IsWanted reports whether another process is starved. If so, this process should free its unused permits.
 func (c *Permits) IsWanted() bool {
 	if c == nil {
 		return false
@@ -155,7 +155,7 @@ type Waiters struct {
 	Wake   func() // called while there is room; must not block
 }
 
-// Await polls for a permit until no client waits. It replaces the waiters of an earlier call.
+// Await polls for a permit until no client waits. w replaces the waiters of an earlier call.
 func (c *Permits) Await(w Waiters) {
 	if c == nil {
 		return
@@ -169,7 +169,8 @@ func (c *Permits) Await(w Waiters) {
 	c.waiters = new(w)
 }
 
-// poll updates this process's flags and wakes its waiters if there is room. It reports whether there are any waiters.
+// poll updates this process's flags, and wakes the waiters if there is room. The result is true if there are any
+// waiters.
 func (c *Permits) poll() bool {
 	c.Settle()
 	c.mu.Lock()
@@ -195,7 +196,7 @@ func (c *Permits) poll() bool {
 	return true
 }
 
-// setBusy adds c to the counts that Run polls, or removes it.
+// setBusy adds c to the counts that Run polls, or removes c from those counts.
 func (c *Permits) setBusy(busy bool) {
 	if c.isBusy == busy {
 		return
@@ -220,7 +221,7 @@ func (n *Node) signal() {
 	}
 }
 
-// Run polls until ctx ends. It sleeps while the process has no permit and no waiter. n may be nil.
+// Run polls until ctx ends, but sleeps while the process has no permit and no waiter. n may be nil.
 func (n *Node) Run(ctx context.Context) {
 	if n == nil {
 		return
@@ -254,7 +255,8 @@ func (n *Node) Run(ctx context.Context) {
 	}
 }
 
-// flag is a mark that a process sets in shared memory, so that the others can count how many have it.
+// flag is a mark that a process sets in shared memory, so that the other processes can count how many processes have
+// set the mark.
 type flag struct {
 	key   uint64
 	isSet bool

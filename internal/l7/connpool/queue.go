@@ -9,41 +9,41 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// This file orders the requests and TCP connections that wait because their backend has
-// reached its limit of connections or requests, and wakes them on their event loops.
+// Requests and TCP connections wait when their backend has reached its limit of connections or requests. This file
+// orders these waiters, and wakes each waiter on its own event loop.
 
-// Queue holds the waiters for one pool, or the waiters that need one particular address. They are ordered by Rank, and
-// within a rank by fair queueing (see fairshare.Queue). The order spans all threads and all pools that use the address,
-// except for the head start that OtherThreadDelay gives. So while each client has one request, the order is first come,
-// first served. No operation's time depends on the number of entries.
+// Queue holds the waiters for one pool, or the waiters that need one particular address. Waiters are ordered by Rank,
+// and within a rank by fair queueing (see fairshare.Queue). The order spans all threads and all pools that use the
+// address, except for the head start that OtherThreadDelay gives. So while each client has one request, the order is
+// first come, first served. No operation's time depends on the number of entries.
 //
-// Once it is clear that not all waiters can be served, the newest go first. If the oldest still went first, every
-// request would wait until its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
+// Once it is clear that not all waiters can be served, the newest waiters go first. If the oldest still went first,
+// every request would wait until its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
 //
 // When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. No wake-up is
-// lost, because a waiter adds its entry before its last check for room, and a releaser makes room before it counts the
-// entries.
+// lost, because a waiter adds its entry before checking for room a last time, and a releaser makes room before counting
+// the entries.
 type Queue struct {
 	Count       atomic.Int64 // number of entries, including woken ones
 	mu          sync.Mutex   // guards the fields below, and the links of entries
 	subqueues   []*subqueue
 	wakeLists   map[*loop.Loop]*wakeList
-	sinceNew    int           // turns since one last went to a new client
+	sinceNew    int           // turns since a new client last got a turn
 	newestUntil time.Duration // until this loop time, the newest go first
 }
 
 // Waiter waits for room at a backend.
 type Waiter interface {
-	// TryConnect connects to the backend, and removes the entry. It returns false if the backend is
-	// still full, and handles all other errors.
+	// TryConnect connects to the backend, and removes the entry. TryConnect returns false if the backend is still full,
+	// and handles all other errors itself.
 	TryConnect() bool
 }
 
 // Backend is an address as one pool sees it, or any backend of a pool. Any thread may call its methods.
 type Backend interface {
-	HasRoom() bool       // it is below the pool's limit of requests
-	HasConnection() bool // it has an idle connection, or may get another one
-	Multiplexes() bool   // each thread has its own connections, and each carries many requests
+	HasRoom() bool       // the backend is below the pool's limit of requests
+	HasConnection() bool // the backend has an idle connection, or may get a new connection
+	Multiplexes() bool   // each thread has its own connections, and each connection carries many requests
 }
 
 // Ticket describes a waiter.
@@ -57,24 +57,25 @@ type Ticket struct {
 	Loop    *loop.Loop    // the waiter's event loop
 }
 
-// QueueEntry is a waiter's position in a queue. The caller provides its memory, so that waiting allocates nothing.
+// QueueEntry is a waiter's position in a queue. The caller provides the entry's memory, so that waiting allocates
+// nothing.
 type QueueEntry struct {
 	Ticket
-	Since time.Duration // loop time at which it was added
+	Since time.Duration // loop time at which the entry was added
 
-	position   fairshare.Entry[*QueueEntry] // its place in the subqueue's fair queue
+	position   fairshare.Entry[*QueueEntry] // the entry's place in the subqueue's fair queue
 	subqueue   *subqueue                    // the subqueue that holds position
 	list       *entryList                   // the list that contains this entry, or nil
 	next, prev *QueueEntry
 	woken      bool // in the wake list, or trying to connect
-	promoted   bool // another client's request was preempted for it
+	promoted   bool // another client's request was preempted for this entry
 }
 
-// Reset prepares an entry that was removed for reuse.
+// Reset prepares a removed entry for reuse.
 func (p *QueueEntry) Reset() { *p = QueueEntry{} }
 
 // Add adds a waiter, and must be called on the waiter's loop. p must be zero. The caller then checks for room, and
-// calls WakeNext if there is some.
+// calls WakeNext if there is room.
 func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	p.Ticket, p.Since = t, t.Loop.Now()
 	wasEmpty = q.Count.Add(1) == 1
@@ -94,16 +95,16 @@ func (q *Queue) Add(p *QueueEntry, t Ticket) (wasEmpty bool) {
 	return wasEmpty
 }
 
-// NoteLoss reports that a request has waited a long time without being served. For the next second, the newest go
-// first.
+// NoteLoss reports that a request has waited a long time without being served. For the next second, the newest waiters
+// go first.
 func (q *Queue) NoteLoss(now time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.newestUntil = max(q.newestUntil, now+time.Second)
 }
 
-// HasWokenBefore reports whether an entry added before since has been woken and is about to connect. Waiters in another
-// queue for the same backend then leave the room to it.
+// HasWokenBefore reports whether an entry that was added before the given time has been woken and is about to connect.
+// Waiters in another queue for the same backend then leave the room to that entry.
 func (q *Queue) HasWokenBefore(since time.Duration) bool {
 	if q.Count.Load() == 0 {
 		return false
@@ -129,7 +130,7 @@ func (q *Queue) Remove(p *QueueEntry) (woken bool) {
 	return p.woken
 }
 
-// Promote gives an entry the next free permit. It returns false if the entry is woken already.
+// Promote gives an entry the next free permit. The result is false if the entry is already woken.
 func (q *Queue) Promote(p *QueueEntry) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -170,7 +171,8 @@ func (l *subqueue) take(now time.Duration) *QueueEntry {
 	return l.waiting.Pop(now).Value
 }
 
-// turn returns two times for the first entry: when its network began to wait for a turn, and when its connection did.
+// turn returns two times for the first entry: when the entry's network began to wait for a turn, and when the entry's
+// connection began to wait.
 func (l *subqueue) turn() (network, connection time.Duration) {
 	if p := l.restored.first; p != nil {
 		return p.Since, p.Since
@@ -200,7 +202,7 @@ type wakeList struct {
 	runLater  func() // the method value RunLater, allocated once
 }
 
-// subqueue returns the subqueue for p. It reuses an empty one. The caller holds mu.
+// subqueue returns the subqueue for p, and reuses an empty subqueue where possible. The caller holds mu.
 func (q *Queue) subqueue(p *QueueEntry) *subqueue {
 	var empty *subqueue
 	for _, l := range q.subqueues {
@@ -232,7 +234,7 @@ func (q *Queue) Wake(t *loop.Loop) {
 	q.WakeNext(t)
 }
 
-// WakeNext wakes the next entry. It prefers entries of t, the thread that found room.
+// WakeNext wakes the next entry. Entries on thread t are preferred, because t found the room.
 func (q *Queue) WakeNext(t *loop.Loop) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -260,12 +262,12 @@ func (q *Queue) WakeNext(t *loop.Loop) {
 }
 
 // OtherThreadDelay is the head start for requests on the thread that has the room. A request on another thread is
-// served first only if it has waited this much longer, because moving a connection between threads costs system calls.
+// served first only if that request has waited this much longer, because moving a connection between threads costs
+// system calls.
 const OtherThreadDelay = 10 * time.Millisecond
 
-// nextSubqueue returns the subqueue whose first entry is next, or nil.
-// Requests that wait for a limit of their pool do not block those of other pools. The
-// caller holds mu.
+// nextSubqueue returns the subqueue whose first entry is next, or nil. Requests that wait because their own pool is at
+// a limit do not block requests for other pools. The caller holds mu.
 func (q *Queue) nextSubqueue(t *loop.Loop) *subqueue {
 	var next, own *subqueue
 	newestFirst := t.Now() < q.newestUntil
@@ -315,7 +317,7 @@ func (q *Queue) wakeList(t *loop.Loop) *wakeList {
 	return d
 }
 
-// take removes the first entry. It returns nil if the list is empty.
+// take removes and returns the first entry, or nil if the list is empty.
 func (d *wakeList) take() *QueueEntry {
 	d.queue.mu.Lock()
 	defer d.queue.mu.Unlock()
@@ -328,7 +330,7 @@ func (d *wakeList) take() *QueueEntry {
 	return p
 }
 
-// RunLater connects the woken entries, and wakes further ones while there is room.
+// RunLater connects the woken entries, and wakes further entries while there is room.
 func (d *wakeList) RunLater() {
 	for p := d.take(); p != nil; p = d.take() {
 		b := p.Backend
@@ -340,9 +342,9 @@ func (d *wakeList) RunLater() {
 	}
 }
 
-// putBack returns an entry that found no room to its subqueue. With HTTP/2, another thread may have a connection with
-// room for a stream, so the next subqueue is tried. With HTTP/1, all threads share the room. If there is room now, it
-// must have just appeared, so another attempt follows in the next loop iteration.
+// putBack moves an entry back into its subqueue after the entry found no room. With HTTP/2, another thread may have a
+// connection with room for a stream, so the next subqueue is tried. With HTTP/1, all threads share the room. Any room
+// that exists now must therefore have just appeared, so another attempt follows in the next loop iteration.
 func (d *wakeList) putBack(p *QueueEntry) {
 	q, b := d.queue, p.Backend
 	q.mu.Lock()
@@ -365,8 +367,7 @@ type entryList struct{ first, last *QueueEntry }
 // add appends p.
 func (l *entryList) add(p *QueueEntry) { l.insert(p, l.last) }
 
-// restore returns a woken entry to its position. The list has only restored entries, so the
-// search is short.
+// restore puts a woken entry back in its position. The list holds only restored entries, so the search is short.
 func (l *entryList) restore(p *QueueEntry) {
 	var after *QueueEntry
 	for next := l.first; next != nil && next.Since < p.Since; next = next.next {
@@ -375,7 +376,7 @@ func (l *entryList) restore(p *QueueEntry) {
 	l.insert(p, after)
 }
 
-// insert inserts p after another entry, or at the beginning if that is nil.
+// insert inserts p behind the entry after, or at the beginning of the list if after is nil.
 func (l *entryList) insert(p, after *QueueEntry) {
 	p.list, p.prev = l, after
 	if after != nil {
@@ -390,7 +391,7 @@ func (l *entryList) insert(p, after *QueueEntry) {
 	}
 }
 
-// unlink removes p from its list, if it is in one.
+// unlink removes p from its list, if p is in a list.
 func (p *QueueEntry) unlink() {
 	l := p.list
 	if l == nil {
