@@ -1,19 +1,19 @@
 // Package balance spreads requests over the backends of a pool: evenly, by load, or so that a key always reaches the
-// same one. Every request of every thread needs that choice, so a balancer holds no lock and reads no clock.
+// same backend. Every request on every thread needs such a choice, so a balancer holds no lock and reads no clock.
 //
 //	b, err := balance.New("least_request", candidates, balance.Options{})
 //	i := b.Pick(balance.PickOptions{Random: rand.Uint64()})
 //
-// New builds a balancer for a fixed list of candidates, such as the backends of a pool that
-// are up. When the list or a weight changes, build another one. That takes time linear in
-// the number of candidates; maglev takes a few milliseconds for its table.
+// New builds a balancer for a fixed list of candidates, such as a pool's backends that are up. When the list or a
+// weight changes, build a new balancer. Building takes time linear in the number of candidates, and maglev takes a few
+// milliseconds for its table.
 //
 // All balancer methods may be called concurrently. Apart from the candidates' own load counters, threads share at most
-// one atomic counter. round_robin, least_request and ewma update it once per run of turns (see Turns), and maglev and
-// ring_hash only if the load is bounded.
+// one atomic counter. round_robin, least_request and ewma update that counter once per run of turns (see Turns). maglev
+// and ring_hash update the counter only if the load is bounded.
 //
-// A Monitor finds slow and failing backends, and decides which are ejected. SlowStartShare returns the share of
-// the weight that a new backend gets.
+// A Monitor finds slow and failing backends, and decides which backends are ejected. SlowStartShare returns the share
+// of the weight that a new backend gets.
 package balance
 
 import (
@@ -26,9 +26,9 @@ import (
 
 // Candidate is a backend that a balancer can pick.
 type Candidate struct {
-	Name   string        // must be unique; maglev and ring_hash use it to assign keys
+	Name   string        // must be unique; maglev and ring_hash use the name to assign keys
 	Weight int           // share of the picks relative to the other candidates; 0 or less gets no picks
-	Active *atomic.Int64 // requests in progress; round_robin and random do not read it
+	Active *atomic.Int64 // requests in progress; round_robin and random do not read this counter
 	Stats  *Stats        // for ewma and least_request
 }
 
@@ -37,10 +37,10 @@ type Options struct {
 	Monitor *Monitor       // monitors the candidates; used by ewma
 	Counter *atomic.Uint64 // counts the turns, so that other balancers and processes can share the same rotation
 	// InProgress returns what the whole node has in progress at candidate i: TCP connections and tunnels, and for
-	// least_request also all requests. If it is nil, Candidate.Active is used.
+	// least_request also all requests. If InProgress is nil, Candidate.Active is used.
 	InProgress func(i int) int
-	// MaxLoad bounds each candidate's requests in progress under maglev or ring_hash, as a multiple of its fair share.
-	// For example, 1.25 allows 25 % above that share. 0 means no bound.
+	// MaxLoad bounds each candidate's requests in progress under maglev or ring_hash, as a multiple of the candidate's
+	// fair share. For example, 1.25 allows 25 % above that share. 0 means no bound.
 	MaxLoad float64
 }
 
@@ -77,11 +77,11 @@ var builders = map[string]func([]Candidate, Options) Balancer{
 	"ewma":          newEWMA,
 	"maglev":        newMaglev,
 	"ring_hash":     newRingHash,
-	"first":         newRoundRobin, // its caller passes one candidate, so that no retry finds another
+	"first":         newRoundRobin, // the caller passes one candidate, so that no retry finds another candidate
 }
 
-// New builds a balancer: round_robin, least_request, random, ewma, maglev, ring_hash or first. It
-// fails for other names and for more than 65 536 candidates.
+// New builds a balancer: round_robin, least_request, random, ewma, maglev, ring_hash or first. New fails for other
+// names and for more than 65 536 candidates.
 func New(name string, candidates []Candidate, o Options) (Balancer, error) {
 	build, ok := builders[name]
 	if !ok {
@@ -116,7 +116,7 @@ func newSet(candidates []Candidate) set {
 }
 
 // firstAllowed returns the first candidate at or after start that is not excluded, wrapping around at the end.
-// Balancers fall back to it after they have picked several excluded candidates.
+// Balancers fall back on firstAllowed after picking several excluded candidates.
 func (s *set) firstAllowed(start int, o *PickOptions) int {
 	for i := range s.index {
 		if at := s.index[(start+i)%len(s.index)]; !o.excludes(at) {

@@ -8,12 +8,12 @@ import (
 // ewma gives the candidates turns by weight, but passes a turn to another candidate that would respond sooner. So idle
 // or equal candidates get exactly their shares.
 //
-// A candidate's cost is the number of requests waiting for it, times its slowness (as in Finagle's peak EWMA). As in
-// Prequal (Wydrowski et al., NSDI 2024), requests in flight are the main signal, because that count is never out of
-// date. Slowness is 1 unless the Monitor has found a clear difference.
+// A candidate's cost is the number of requests waiting for the candidate, times the candidate's slowness (as in
+// Finagle's peak EWMA). As in Prequal (Wydrowski et al., NSDI 2024), requests in flight are the main signal, because
+// that count is never out of date. Slowness is 1 unless the Monitor has found a clear difference.
 //
-// The fastest backend may be fast because it serves a wrong page, so its share is capped. A candidate that takes
-// another's turn runs into debt, which only its own turns repay.
+// The fastest backend may be fast because it serves a wrong page, so its share is capped. To enforce the cap, a
+// candidate that takes another candidate's turn runs into debt, and repays the debt only with its own turns.
 type ewma struct {
 	leastRequest
 	monitor *Monitor
@@ -68,8 +68,8 @@ func (s *Stats) repay(amount int32) {
 	}
 }
 
-// nextServing returns the candidate whose turn is next, or -1. If that candidate is failing or has stopped, its turn
-// goes to another one, chosen at random by weight regardless of speed.
+// nextServing returns the candidate whose turn is next, or -1. If that candidate is failing or has stopped, the turn
+// goes to another candidate, chosen at random by weight regardless of speed.
 func (e *ewma) nextServing(o *PickOptions) int {
 	turn := e.nextAllowed(o)
 	if turn < 0 || e.serves(turn, o) {
@@ -92,7 +92,8 @@ func (e *ewma) serves(i int, o *PickOptions) bool {
 	return !s.hasStopped(o.Now) || e.monitor.isOverlooked(s, o.Now) || e.monitor.hasFarFasterPeer(s)
 }
 
-// cheapest compares the candidate whose turn it is with a few others, and returns the one with the lowest cost.
+// cheapest compares the candidate whose turn it is with a few other candidates, and returns the candidate with the
+// lowest cost.
 func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	n, s := len(e.index), e.stats[turn]
 	others := min(maxChoices, n) - 1
@@ -111,7 +112,7 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	}
 	errors := s.requestErrors.Count(o.Now)
 	if s.penalty.Load() != 0 || s.Silence(o.Now) > e.monitor.Late() && s.backlog() > 1 {
-		errors = max(errors, maxErrors-1) // tolerate a few errors in the others, which were probably caused by the requests
+		errors = max(errors, maxErrors-1) // tolerate a few errors in other candidates, since the requests probably caused the errors
 	}
 	best, least := turn, e.cost(turn, compared, o)/float64(e.weight[turn])
 	if o.SeesQueue {
@@ -132,7 +133,7 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	return best
 }
 
-// group sums up the candidates that one pick compares, in a pool with long polls. It stays zero in other pools.
+// group sums up the candidates that one pick compares, in a pool with long polls. In other pools, the group stays zero.
 type group struct{ waiting, weight float64 }
 
 func (g *group) add(s *Stats, weight uint64) {
@@ -149,13 +150,14 @@ func (e *ewma) cost(i int, compared group, o *PickOptions) float64 {
 		return load
 	}
 	if penalty := s.penalty.Load(); penalty != 0 {
-		// The penalty dates from the last trial, so it may be too high. Since then, the other backends have taken over
-		// this backend's requests, which may have slowed them down too.
+		// The penalty dates from the last trial, so it may be too high. Since that trial, the other backends have taken
+		// over this backend's requests, and the extra load may have slowed those backends down too.
 		slowness = max(1, min(float64(penalty)/100, float64(s.recentLatency.Load())/float64(e.monitor.typical.Load())))
 	}
 	if compared.weight > 0 {
-		// Long polls spread evenly. So if far more requests are waiting here than elsewhere, they are stuck, even
-		// though quick ones overtake them. For example, a web server may still send files while its application hangs.
+		// Long polls spread evenly. So if far more requests are waiting at this backend than at the others, those
+		// requests are stuck, even though quick requests overtake them. For example, a web server may still send files
+		// while its application hangs.
 		weight := float64(e.weight[i])
 		expected := (compared.waiting - load) / (compared.weight - weight) * weight
 		load = max(float64(s.backlog()), load-2*expected-4)

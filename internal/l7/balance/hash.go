@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// Hash returns the hash key for a text. It is the same in every process and on every node. It is FNV-1a with an extra
-// mixing step, because FNV-1a's upper bits vary little for short texts. There is no secret, so an attacker can find
-// many texts that map to the same candidate. Options.MaxLoad limits the damage.
+// Hash returns the hash key for a text. The result is the same in every process and on every node. The function is
+// FNV-1a with an extra mixing step, because FNV-1a's upper bits vary little for short texts. There is no secret, so an
+// attacker can find many texts that map to the same candidate. Options.MaxLoad limits the damage.
 func Hash[T string | []byte](text T) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(text) {
@@ -23,22 +23,22 @@ func HashAddress(a netip.Addr) uint64 {
 	return Hash(b[:])
 }
 
-// loadBound limits the requests in progress at a candidate to a multiple of its share (Mirrokni, Thorup and
+// loadBound limits the requests in progress at a candidate to a multiple of the candidate's share (Mirrokni, Thorup and
 // Zadimoghaddam, "Consistent Hashing with Bounded Loads"). Further requests go to the next candidate for their key.
 type loadBound struct {
 	factor float64 // 0 means no bound
 	sum    uint64  // the sum of all weights
 
-	// active caches the total of requests in progress at all candidates. It is recounted after every countInterval
-	// checks, and countInterval is a sixteenth of the number of candidates. So a check reads 16 counters on average,
-	// and requests need not update a shared total.
+	// active caches the total of requests in progress at all candidates. The total is recounted after every
+	// countInterval checks, and countInterval is a sixteenth of the number of candidates. So a check reads 16 counters
+	// on average, and requests need not update a shared total.
 	countInterval uint64
 	checks        atomic.Uint64
 	active        atomic.Int64
 }
 
-// boundMinimum is the lowest bound, in requests. With few requests in progress, a share would be a fraction of a
-// request, and many requests would miss their key's candidate.
+// boundMinimum is the lowest bound, in requests. Without this minimum, a share would be a fraction of a request while
+// few requests are in progress, and many requests would miss their key's candidate.
 const boundMinimum = 16
 
 func (b *loadBound) init(s *set, factor float64) {
@@ -49,8 +49,8 @@ func (b *loadBound) init(s *set, factor float64) {
 	}
 }
 
-// full reports whether candidate i of s has reached its bound: factor times its share of all
-// requests in progress, this one included.
+// full reports whether candidate i of s has reached its bound. The bound is factor times the candidate's share of all
+// requests in progress, including the new request.
 func (b *loadBound) full(s *set, i int) bool {
 	if b.factor == 0 {
 		return false
@@ -75,7 +75,7 @@ func (b *loadBound) count(s *set) {
 }
 
 // pickWithRoom is the fallback after maxProbes candidates for a key were full or excluded. It returns the next
-// candidate that is below its bound, or else the next that is not excluded.
+// candidate that is below its bound, or else the next candidate that is not excluded.
 func (b *loadBound) pickWithRoom(s *set, o *PickOptions) int {
 	start := below(next(o.Key), len(s.index))
 	for k := range s.index {

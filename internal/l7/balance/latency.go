@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Latencies are averaged as logarithms, so that one expensive request among cheap ones changes little. Finagle's peak
-// EWMA follows each such request instead, and equal backends then get unequal shares.
+// Latencies are averaged as logarithms, so that one expensive request among cheap requests barely moves the average.
+// Finagle's peak EWMA instead follows each expensive request, which gives equal backends unequal shares.
 const (
 	latencyFloor = 5 * time.Millisecond // added to each latency, because smaller differences are noise
 
@@ -18,15 +18,15 @@ const (
 	usualSpan   = 256 // samples in a backend's long-term average
 	maxStep     = 1.8 // a sample counts as at most e^1.8 = 6 times the average
 
-	// A backend counts as slow if its latency is twice that of the other backends. The difference must also be at least
-	// slowDeviations times the standard deviation of a single request. An average over backendSpan samples varies less
-	// than a single request, so for that average the threshold is about 3 standard deviations.
+	// A backend counts as slow if its latency is twice the latency of the other backends. The difference must also be
+	// at least slowDeviations times the standard deviation of a single request. An average over backendSpan samples
+	// varies less than a single request, so for that average the threshold is about 3 standard deviations.
 	slowDeviations = 1.2
 	maxSlowness    = 16
 	firstSlowTrial = 250 * time.Millisecond
 
-	// A new backend has cold caches and JIT compilers, and only requests warm them up. So it is not avoided for being
-	// slower than its pool until it has served for warmUp and has usualSpan samples.
+	// A new backend has cold caches and JIT compilers, and only requests warm them up. So a new backend is not avoided
+	// for being slower than its pool until the backend has served for warmUp and has usualSpan samples.
 	warmUp = time.Minute
 )
 
@@ -34,7 +34,8 @@ func logOf(d time.Duration) float64 { return math.Log(float64(d + latencyFloor))
 
 func durationOf(log float64) time.Duration { return time.Duration(math.Exp(min(log, 40))) }
 
-// average is an exponentially weighted moving average. Until it has a full span of samples, it is their plain mean.
+// average is an exponentially weighted moving average. Until a full span of samples has arrived, the value is the plain
+// mean of the samples.
 type average struct {
 	value   float64
 	samples int
@@ -45,13 +46,13 @@ func (a *average) add(x float64, span int) {
 	a.value += (x - a.value) / float64(a.samples)
 }
 
-// poolLatency describes the latency of a pool's backends, leaving out the slow ones.
+// poolLatency describes the latency of a pool's backends, leaving out the slow backends.
 type poolLatency struct {
 	mean     average
 	variance average // squared deviation of a request from its own backend's average
 }
 
-// backendLatency describes one backend's latency since it last joined the pool or restarted.
+// backendLatency describes one backend's latency since the backend last joined the pool or restarted.
 type backendLatency struct {
 	recent average
 	usual  average       // the long-term average; frozen while the backend is avoided
@@ -103,8 +104,8 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	storeRoughly(&m.typical, durationOf(pool.mean.value))
 	storeRoughly(&m.late, max(durationOf(pool.mean.value+max(math.Ln2, 2*deviation)), minLate))
 
-	// A backend that has slowed down is avoided only if it is also slower than the others. If they are just as slow,
-	// moving requests to them gains nothing.
+	// A backend that has slowed down is avoided only if it is also slower than the other backends. If those backends
+	// are just as slow, moving requests to them gains nothing.
 	limit := max(math.Ln2, slowDeviations*deviation)
 	peers, majority, fastest := m.latencyOfOthers(s)
 	storeRoughly(&m.farSlower, durationOf(fastest+max(math.Log(3), 2*deviation)))
@@ -118,7 +119,7 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	s.penalty.Store(penalty)
 	switch {
 	case penalty == 0:
-	case s.IsSuspended(): // the failure logic schedules its trials
+	case s.IsSuspended(): // the failure logic schedules a suspended backend's trials
 	case !wasAvoided:
 		s.backoff = 0
 		s.backOff(now, firstSlowTrial)
@@ -129,7 +130,8 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	}
 }
 
-// slowness returns the recent latency in percent of the expected one, or 0 if their logarithms differ by less than limit.
+// slowness returns the recent latency in percent of the expected latency, or 0 if the logarithms of the two differ by
+// less than limit.
 func (l *backendLatency) slowness(expected, limit float64) int32 {
 	excess := l.recent.value - expected
 	if l.recent.samples < backendSpan || excess < limit {
@@ -139,11 +141,11 @@ func (l *backendLatency) slowness(expected, limit float64) int32 {
 }
 
 // Slowness returns the factor, up to 16, by which a backend is slower than it used to be or than the majority of its
-// pool. It returns 0 if the backend is not slow.
+// pool. The result is 0 if the backend is not slow.
 func (s *Stats) Slowness() int { return int(s.slowness.Load() / 100) }
 
-// storeRoughly stores d unless it differs by less than an eighth. Writes are kept rare because all threads read the
-// value.
+// storeRoughly stores d unless d differs from the stored value by less than an eighth. Writes are kept rare because all
+// threads read the value.
 func storeRoughly(to *atomic.Int64, d time.Duration) {
 	if (d - time.Duration(to.Load())).Abs() > d/8 {
 		to.Store(int64(d))
@@ -155,9 +157,9 @@ func storeRoughly(to *atomic.Int64, d time.Duration) {
 //   - majority is the latency that more than half of the pool achieves, both by number and by weight.
 //   - fastest is the lowest recent latency, including that of s.
 //
-// Each is infinite if too few backends have samples. For example, one backend out of two is never a majority. For peers
-// and majority, a backend counts as no faster than it usually is, because a sudden gain may mean that it has stopped
-// doing its work.
+// Each result is infinite if too few backends have samples. For example, one backend out of two is never a majority.
+// For peers and majority, a backend counts as no faster than it usually is, because a sudden gain may mean that the
+// backend has stopped doing its work.
 func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
 	fastest = s.latency.recent.value
 	latency := func(s *Stats) float64 { return max(s.latency.recent.value, s.latency.usual.value) }
@@ -201,6 +203,6 @@ func (m *Monitor) hasFarFasterPeer(s *Stats) bool {
 // These are lower bounds for Late. minGuessedLate applies until the variance of the latencies is known.
 const minLate, minGuessedLate = 50 * time.Millisecond, 500 * time.Millisecond
 
-// Late returns a latency that few of the pool's responses exceed. It is at least 50 ms, and is 1 s until the first
-// response.
+// Late returns a latency that few of the pool's responses exceed. The result is at least 50 ms, and is 1 s until the
+// first response.
 func (m *Monitor) Late() time.Duration { return cmp.Or(time.Duration(m.late.Load()), time.Second) }

@@ -1,8 +1,8 @@
 package balance
 
 // leastRequest picks the candidate with the fewest requests and connections in progress per unit of weight, like
-// HAProxy's leastconn. The candidates take turns, and each keeps its turn unless another is less busy. So idle
-// candidates get exactly their shares.
+// HAProxy's leastconn. The candidates take turns, and each candidate keeps its turn unless another candidate is less
+// busy. So idle candidates get exactly their shares.
 //
 // Taking turns is also faster, because successive turns use adjacent memory, which the processor prefetches. With
 // random picks among 10 000 candidates, nearly every access to a backend would be a cache miss.
@@ -37,15 +37,15 @@ func (l *leastRequest) Pick(o PickOptions) int {
 }
 
 const (
-	// maxCompared bounds how many candidates leastBusy compares. If it compared only the usual two, a restarted backend
-	// would never catch up with the other backends, which keep their long-lived connections.
+	// maxCompared bounds how many candidates leastBusy compares. If leastBusy compared only the usual two, a restarted
+	// backend would never catch up with the other backends, which keep their long-lived connections.
 	maxCompared = 64
 	// newRequest is a handicap added to the load of every candidate except the one whose turn it is. At equal weights,
-	// such a candidate wins only if it has at least one request fewer.
+	// a handicapped candidate wins only if it has at least one request fewer.
 	newRequest = 0.75
 )
 
-// leastBusy returns the candidate with the least in progress per unit of weight, preferring the one whose turn it is.
+// leastBusy returns the candidate with the least load per unit of weight, preferring the candidate whose turn it is.
 func (l *leastRequest) leastBusy(turn int, o *PickOptions) int {
 	n, errors := len(l.index), l.stats[turn].ErrorsOf(o.IsConnection).Count(o.Now)
 	best, least := turn, float64(l.inProgress(l.index[turn]))/float64(l.weight[turn])
@@ -62,5 +62,5 @@ func (l *leastRequest) leastBusy(turn int, o *PickOptions) int {
 	return best
 }
 
-// idleCost is the lowest possible cost of a candidate whose turn it is not.
+// idleCost is the lowest possible cost of a candidate that does not have the turn.
 func (l *leastRequest) idleCost() float64 { return newRequest / float64(l.max) }

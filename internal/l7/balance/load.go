@@ -5,14 +5,15 @@ import (
 	"time"
 )
 
-// The requests that wait for a backend are the quickest sign of its load. But a long poll waits too, and costs the backend
-// nothing. The order of the responses tells the two apart: once a backend has responded to a later request, an earlier one is
-// not in its queue. We call that request overtaken. The backlog is the number of requests that are not overtaken.
+// The requests that wait for a backend are the quickest sign of the backend's load. But a long poll waits too, and
+// costs the backend nothing. The order of the responses tells queued requests from long polls. Once a backend has
+// responded to a later request, an earlier request cannot be in the backend's queue. We call that earlier request
+// overtaken. The backlog is the number of waiting requests that are not overtaken.
 //
 // For example, a backend gets two polls and then three pages, and responds to the first page. Four requests wait, and the
 // backlog is two.
 
-// A Ticket is a request's sequence number at its backend. The first is 1.
+// A Ticket is a request's sequence number at its backend. The first ticket is 1.
 type Ticket int64
 
 // Begin counts a request that has begun to wait for the backend's response. The caller must later call End.
@@ -24,7 +25,8 @@ func (s *Stats) Begin(now time.Duration) Ticket {
 	return Ticket(s.lastTicket.Add(1))
 }
 
-// End counts the end of a wait. If two threads report responses at once, the backlog can be too high until the next one.
+// End counts the end of a wait. If two threads report responses at once, the backlog can be too high until the next
+// response.
 func (s *Stats) End(t Ticket, hasResponded bool) {
 	s.waiting.Add(-1)
 	if hasResponded && !s.IsOvertaken(t) {
@@ -32,7 +34,7 @@ func (s *Stats) End(t Ticket, hasResponded bool) {
 	}
 }
 
-// IsOvertaken reports whether the backend has responded to a request that it got after t.
+// IsOvertaken reports whether the backend has responded to a request with a later ticket than t.
 func (s *Stats) IsOvertaken(t Ticket) bool { return t != 0 && int64(t) < s.lastServed.Load() }
 
 // Waiting returns the number of requests between Begin and End.
@@ -43,16 +45,18 @@ func (s *Stats) backlog() int {
 	return min(s.Waiting(), int(s.lastTicket.Load()-served))
 }
 
-// ResetSilence restarts the measurement of Silence. Call it when a response begins, or when a request goes to a backend
-// with none outstanding.
+// ResetSilence restarts the measurement of Silence. Call ResetSilence when a response begins, or when a request goes to
+// a backend that has no outstanding requests.
 func (s *Stats) ResetSilence(now time.Duration) { storeCoarsely(&s.silentSince, now) }
 
-// Silence returns for how long a backend with waiting requests has not responded. It can be too long by 10 ms.
+// Silence returns for how long a backend with waiting requests has not responded. The result can be up to 10 ms too
+// long.
 func (s *Stats) Silence(now time.Duration) time.Duration {
 	return now - time.Duration(s.silentSince.Load())
 }
 
-// clockStep is the resolution of the timestamps in Stats. It keeps each request from having to write them.
+// clockStep is the resolution of the timestamps in Stats. Thanks to this coarse resolution, not every request has to
+// write the timestamps.
 const clockStep = 10 * time.Millisecond
 
 func storeCoarsely(to *atomic.Int64, t time.Duration) {
@@ -61,8 +65,8 @@ func storeCoarsely(to *atomic.Int64, t time.Duration) {
 	}
 }
 
-// NoteWait reports a request that has been waiting for some time. If it is overtaken and unusually old, the monitor
-// concludes that the pool has long polls.
+// NoteWait reports a request that has been waiting for some time. If the request is overtaken and unusually old, the
+// monitor concludes that the pool has long polls.
 func (m *Monitor) NoteWait(s *Stats, t Ticket, now, waited time.Duration) {
 	if s.IsOvertaken(t) && waited > max(longWait, 4*time.Duration(m.typical.Load())) {
 		storeCoarsely(&m.pollsUntil, now+3*maxBackoff)
@@ -74,9 +78,9 @@ func (m *Monitor) hasPolls(now time.Duration) bool { return int64(now) < m.polls
 // longWait is the shortest wait that can indicate a long poll, or a backend that has stopped.
 const longWait = time.Second
 
-// isOverlooked reports whether s should keep its turn regardless of its load, because it has had no request for some
-// time. Only a new request can show whether the waiting ones are long polls. While s stays silent, the time between
-// such requests doubles.
+// isOverlooked reports whether s should keep its turn regardless of its load, because s has had no request for some
+// time. Only a new request can show whether the waiting requests are long polls. While s stays silent, the time between
+// such new requests doubles.
 func (m *Monitor) isOverlooked(s *Stats, now time.Duration) bool {
 	last, first := time.Duration(s.lastRequest.Load()), max(2*longWait, m.Late())
 	if m.hasPolls(now) {
@@ -95,8 +99,8 @@ func (s *Stats) unusualWait() time.Duration {
 }
 
 // Errors counts consecutive attempts that ended quickly and without useful work. A backend that fails fast has nothing
-// in progress, so it would attract the other backends' requests. To prevent that, it never takes a turn from a backend
-// with fewer errors.
+// in progress, so it looks idle and would attract the other backends' requests. To prevent that, a backend never takes
+// a turn from a backend with fewer errors.
 type Errors struct {
 	count atomic.Int32
 	until atomic.Int64
@@ -104,8 +108,9 @@ type Errors struct {
 
 const maxErrors = 8
 
-// ErrorsOf returns the error count for the backend's TCP connections and tunnels if connections is set, and otherwise
-// for its other requests. They are separate because a backend that serves pages may still fail every WebSocket.
+// ErrorsOf returns one of the backend's two error counts. If connections is set, the count covers TCP connections and
+// tunnels, and otherwise all other requests. The counts are separate because a backend that serves pages may still fail
+// every WebSocket.
 func (s *Stats) ErrorsOf(connections bool) *Errors {
 	if connections {
 		return &s.connectionErrors
@@ -113,7 +118,7 @@ func (s *Stats) ErrorsOf(connections bool) *Errors {
 	return &s.requestErrors
 }
 
-// Add counts an error. The errors expire 10 s after the last one.
+// Add counts an error. All counted errors expire 10 s after the last error.
 func (e *Errors) Add(now time.Duration) {
 	if e.count.Load() < maxErrors {
 		e.count.Add(1)
@@ -121,7 +126,7 @@ func (e *Errors) Add(now time.Duration) {
 	storeCoarsely(&e.until, now+maxBackoff)
 }
 
-// Reset clears the count. Call it after a success.
+// Reset clears the count. Call Reset after a success.
 func (e *Errors) Reset() {
 	if e.count.Load() != 0 {
 		e.count.Store(0)

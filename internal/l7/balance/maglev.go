@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// maglev looks up a key's candidate in a table. To build the table, the candidates take turns claiming free entries,
-// each in its own order and in proportion to its weight (Eisenbud et al., "Maglev", section 3.4). Shares are exact to
-// within one entry. For example, when one of 1000 candidates is removed, its 0.1 % of the keys move, and so do about
-// 0.6 % of the other keys.
+// maglev looks up a key's candidate in a table. To build the table, the candidates take turns claiming free entries.
+// Each candidate claims entries in its own order and in proportion to its weight (Eisenbud et al., "Maglev", section
+// 3.4). Shares are exact to within one entry. When one of 1000 candidates is removed, that candidate's 0.1 % of the
+// keys move, and so do about 0.6 % of the other keys.
 type maglev struct {
 	set
 	loadBound
@@ -27,13 +27,13 @@ func newMaglev(candidates []Candidate, o Options) Balancer {
 	return m
 }
 
-// claimant is a candidate while the table is built. It claims the entries slot, slot+step,
-// slot+2*step and so on.
+// claimant represents a candidate while the table is built. A claimant claims the entries slot, slot+step, slot+2*step
+// and so on.
 type claimant struct {
 	i          int
 	slot, step uint32
 	weight     uint64
-	due        uint64 // the value of round*weight at which it claims its next entry
+	due        uint64 // the value of round*weight at which the candidate claims its next entry
 }
 
 func (m *maglev) fill(candidates []Candidate) {
@@ -73,8 +73,8 @@ func (m *maglev) Pick(o PickOptions) int {
 	if len(m.index) == 0 {
 		return -1
 	}
-	// If a key's candidate is full or excluded, rehashing the key selects another. This spreads a full candidate's
-	// excess load over all the others.
+	// If a key's candidate is full or excluded, rehashing the key selects another candidate. Rehashing spreads a full
+	// candidate's excess load over all other candidates.
 	for probe, h := 0, o.Key; probe < maxProbes; probe, h = probe+1, next(h) {
 		i := int(m.table[h%tableSize])
 		if at := m.index[i]; !o.excludes(at) && !m.full(&m.set, i) {

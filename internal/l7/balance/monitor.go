@@ -8,7 +8,8 @@ import (
 )
 
 // Monitor compares one pool's backends by the outcomes of their attempts. No latency or error rate is bad in itself, so
-// it judges a backend only against the others: latency.go finds slow backends, and outlier.go failing ones.
+// the Monitor judges a backend only against the other backends. latency.go finds slow backends, and outlier.go finds
+// failing backends.
 //
 // A backend that is avoided produces no outcomes, so it gets single trial requests at growing intervals.
 //
@@ -43,7 +44,7 @@ type Monitor struct {
 	random    uint64
 }
 
-// Stats is the recent behaviour of one backend. The zero value is a healthy one.
+// Stats is the recent behaviour of one backend. The zero value describes a healthy backend.
 type Stats struct {
 	// Every request uses the first 56 bytes of this struct. load.go explains these counters.
 	lastTicket  atomic.Int64
@@ -52,7 +53,7 @@ type Stats struct {
 	silentSince atomic.Int64 // when the last response came, or the first request after an idle time
 	waiting     atomic.Int32
 	debt        atomic.Int32 // see earnedPerTurn
-	penalty     atomic.Int32 // the slowness in percent that ewma applies to the backend; 0 while it warms up
+	penalty     atomic.Int32 // the slowness in percent that ewma applies to the backend; 0 during warm-up
 	standing    atomic.Int32
 
 	requestErrors, connectionErrors Errors
@@ -60,14 +61,14 @@ type Stats struct {
 	nextTrial     atomic.Int64
 	recentLatency atomic.Int64 // latency.recent as a duration
 	usualLatency  atomic.Int64 // latency.usual as a duration; 0 if unknown
-	slowness      atomic.Int32 // its latency in percent of the expected latency; 0 if it is not slow
+	slowness      atomic.Int32 // the backend's latency in percent of the expected latency; 0 if the backend is not slow
 
 	weight  int           // 0 if the backend is not a member
 	backoff time.Duration // the current time between trials
 	latency backendLatency
-	episode *episode // nil while it is healthy
-	// Until needsTwoClientsUntil, failures from one client alone cannot suspend the backend, because it has recently
-	// served others while one client failed.
+	episode *episode // nil while the backend is healthy
+	// Until needsTwoClientsUntil, failures from one client alone cannot suspend the backend, because the backend has
+	// recently served other clients while one client failed.
 	needsTwoClientsUntil time.Duration
 }
 
@@ -86,20 +87,20 @@ const (
 // Outcome describes how an attempt ended.
 type Outcome struct {
 	Result Result
-	// Latency runs from the end of the request to the beginning of the response, or to the failure. It is negative if
-	// unknown.
+	// Latency runs from the end of the request to the beginning of the response, or to the failure. Latency is negative
+	// if unknown.
 	Latency     time.Duration
 	Queued      time.Duration // time spent in the proxy's queues before the attempt
 	IsOvertaken bool          // see Stats.IsOvertaken
 	Client      netip.Addr    // the client's network; needed only for a failure, or while Stats.IsObserved
 	Trial       bool          // see Stats.BeginTrial
 	// IsBound is set if a session, a hash key or a filter chose the backend. The other backends never get such a
-	// request and might fail it too, so it is no evidence against this one.
+	// request and might also fail it, so a failure is no evidence against the chosen backend.
 	IsBound bool
 }
 
-// isLongPoll reports whether the response arrived so long after newer ones that it says nothing about the backend's
-// current state.
+// isLongPoll reports whether the response arrived long after the responses to newer requests. Such a response says
+// nothing about the backend's current state.
 func (s *Stats) isLongPoll(o *Outcome) bool { return o.IsOvertaken && o.Latency > s.unusualWait() }
 
 const (
@@ -108,9 +109,9 @@ const (
 	maxBackoff = 10 * time.Second
 )
 
-// Configure sets the policy and the members, which are the backends that get requests or are ejected. It forgets the
-// history of former members, because a backend usually leaves in order to be repaired. It reports whether Ejected has
-// changed.
+// Configure sets the policy and the members. Members are the backends that get requests or are ejected. Configure
+// forgets the history of former members, because a backend usually leaves in order to be repaired. The result is true
+// if Ejected has changed.
 func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -173,7 +174,7 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 			changed = m.observeLoad(s, now, o, result == Failed)
 		}
 	}
-	if result == Unreachable { // it is probably restarting, and will come back cold
+	if result == Unreachable { // the backend is probably restarting, and will come back cold
 		s.forgetLatency()
 	}
 	switch result {
@@ -198,7 +199,7 @@ func (m *Monitor) SampleLatency(s *Stats, now time.Duration, o *Outcome) {
 	}
 }
 
-// IsHung reports whether a client has given up after an unusually long wait, in which s has answered no other request.
+// IsHung reports whether a client has given up after an unusually long wait, during which s answered no other request.
 func (m *Monitor) IsHung(s *Stats, now time.Duration, o *Outcome) bool {
 	return o.Result == Abandoned && o.Latency >= m.Late() && s.Silence(now) >= o.Latency
 }
@@ -214,7 +215,8 @@ func (s *Stats) BeginTrial(now time.Duration) bool {
 	return s.isTrialDue(now) && s.nextTrial.Swap(int64(now+maxBackoff)) <= int64(now)
 }
 
-// backOff doubles the time between trials, starting at first, and schedules the next trial.
+// backOff doubles the time between trials, and schedules the next trial. The argument first is the initial time between
+// trials.
 func (s *Stats) backOff(now, first time.Duration) {
 	s.backoff = min(max(2*s.backoff, first), maxBackoff)
 	s.nextTrial.Store(int64(now + s.backoff))

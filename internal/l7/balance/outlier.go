@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// These are the standings of a backend. Its first failure begins an episode, during which the monitor counts its
-// attempts and those of the other backends. A URL or a client that fails everywhere raises both failure rates alike.
-// Only a difference that chance cannot explain makes the standing worse.
+// These are the standings of a backend. A backend's first failure begins an episode, during which the monitor counts
+// the attempts at that backend and at the other backends. A URL or a client that fails everywhere raises both failure
+// rates alike. Only a difference that chance cannot explain makes the standing worse.
 const (
 	healthy   int32 = iota
 	observed        // in an episode
-	suspended       // ewma gives it only trials
-	halfOpen        // after an ejection, when every balancer gives it only trials
+	suspended       // ewma gives the backend only trials
+	halfOpen        // after an ejection, when every balancer gives the backend only trials
 	ejected
 )
 
@@ -36,8 +36,8 @@ const (
 	confirmAfter = 250 * time.Millisecond
 	firstTrial   = 200 * time.Millisecond
 	trialsToPass = 3 // consecutive successful trials
-	// If the other backends' success rate is below poolPassesTrials, they would seldom pass the trials either, so one
-	// success is enough.
+	// If the other backends' success rate is below poolPassesTrials, even they would seldom pass the trials, so one
+	// successful trial is enough.
 	poolPassesTrials = 0.8
 )
 
@@ -46,8 +46,9 @@ type Policy struct {
 	Failures  int           // the minimum number of failures before an ejection
 	Eject     time.Duration // how long an ejection lasts before trials begin
 	SlowStart time.Duration // extends the time that a new backend gets to warm up
-	// MaxEjected is the share of the backends that may be ejected at once, from 0 to 1. At 1 there may be no backend
-	// left to compare with, so a backend is simply ejected after Failures consecutive failures.
+	// MaxEjected is the share of the backends that may be ejected at once, from 0 to 1. If the share is 1, there may be
+	// no backend left to compare with, so a backend is simply ejected after as many consecutive failures as Failures
+	// specifies.
 	MaxEjected float64
 }
 
@@ -81,8 +82,8 @@ type episode struct {
 	ejections   int
 }
 
-// compare returns the evidence that s fails more often than the others (half of the G statistic: Sokal and Rohlf,
-// "Biometry", chapter 17). isAlike is set if s succeeds about as often as they do.
+// compare returns the evidence that s fails more often than the other backends (half of the G statistic: Sokal and
+// Rohlf, "Biometry", chapter 17). isAlike is set if s succeeds about as often as the other backends.
 func (m *Monitor) compare(s *Stats) (evidence float64, isAlike bool) {
 	own, others := s.episode.own, m.others(s.episode)
 	switch {
@@ -133,7 +134,7 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 	}
 }
 
-// failed counts a failure, and reports whether it ejects s.
+// failed counts a failure, and reports whether that failure ejects s.
 func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	if o.Trial {
 		if s.episode != nil && m.others(s.episode).successRate() < poolPassesTrials { // the request may be the cause
@@ -141,7 +142,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		}
 		s.backOff(now, firstTrial)
 	}
-	// The caller avoids an unreachable backend anyway, and notices its return sooner than a trial would.
+	// The caller avoids an unreachable backend anyway, and notices the backend's recovery sooner than a trial would.
 	if s.standing.Load() == ejected || m.policy.compares() && (o.Result == Unreachable || len(m.members) < 2) {
 		return false
 	}
@@ -188,9 +189,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	return false
 }
 
-// Reorders reports whether the caller should make its next pick out of turn, with a probability of one half. It returns
-// true once after each repeated failure. Without this, if good and bad requests alternated in a pool of two, one
-// backend would get all the bad ones.
+// Reorders reports whether the caller should make its next pick out of turn, with a probability of one half. The result
+// is true once after each repeated failure. Without reordering, if good and bad requests alternated in a pool of two,
+// one backend would get all the bad requests.
 func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
 
 func (m *Monitor) mayEject(now time.Duration) bool {
@@ -232,7 +233,7 @@ func (m *Monitor) setStanding(s *Stats, to int32) {
 	}
 }
 
-// Ejected ends the ejections whose time is over, and returns the others.
+// Ejected ends the ejections whose time is over, and returns the remaining ejections.
 func (m *Monitor) Ejected(now time.Duration) map[*Stats]Ejection {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -253,8 +254,8 @@ func (s *Stats) IsSuspended() bool { return s.standing.Load() >= suspended }
 // WasEjected reports whether the backend was ejected, and has not passed its trials.
 func (s *Stats) WasEjected() bool { return s.standing.Load() >= halfOpen }
 
-// overload detects that the rest of a pool cannot absorb the requests of its suspended backends. The queues would then
-// grow until all requests fail, which is worse than one backend's failures.
+// overload detects when the rest of a pool cannot absorb the requests of the suspended backends. If the suspensions
+// continued, the queues would grow until all requests fail, and that outcome is worse than one backend's failures.
 type overload struct {
 	recent, before   average // log of latency plus queue time: now, and before any suspension
 	failing          float64 // the fraction of recent attempts that failed
@@ -264,13 +265,13 @@ type overload struct {
 
 const (
 	// Overflow begins when the latency has grown both by overloadFactor and by overloadDelay, and is complete at twice
-	// that latency. For example, if it was 100 ms, overflow begins at 350 ms and is complete at 700 ms.
+	// that latency. For example, if the latency was 100 ms, overflow begins at 350 ms and is complete at 700 ms.
 	overloadFactor = 3
 	overloadDelay  = 250 * time.Millisecond
 	recentSpan     = 32
 )
 
-// observeLoad takes a sample from a backend that is not suspended, and reports whether that ended any ejections.
+// observeLoad takes a sample from a backend that is not suspended, and reports whether the sample ended any ejections.
 func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
 	l := &m.overload
 	l.usualFailing += (l.failing - l.usualFailing) / (4 * recentSpan)
@@ -305,6 +306,6 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	return changed
 }
 
-// Overflows reports whether a suspended backend gets its turn after all, because the others are overloaded. random is
-// the pick's PickOptions.Random.
+// Overflows reports whether a suspended backend gets its turn after all, because the other backends are overloaded.
+// random is the pick's PickOptions.Random.
 func (m *Monitor) Overflows(random uint64) bool { return int32(random%1000) < m.overflow.Load() }

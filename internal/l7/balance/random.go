@@ -66,7 +66,7 @@ func newAlias(weight []uint64) alias {
 			small = append(small, l)
 		}
 	}
-	for _, i := range append(large, small...) { // these fill their entry exactly
+	for _, i := range append(large, small...) { // each remaining index fills its own entry exactly
 		a.keep[i], a.other[i] = ^uint64(0), i
 	}
 	return a

@@ -2,16 +2,15 @@ package balance
 
 import "math"
 
-// Rendezvous assigns keys to candidates, the same ones on every node (Thaler and
-// Ravishankar, "Using Name-Based Mappings to Increase Hit Rates"). A candidate that leaves
-// moves only its own keys. A lookup takes time linear in the number of candidates, and needs
-// no table.
+// Rendezvous assigns keys to candidates, in the same way on every node (Thaler and Ravishankar, "Using Name-Based
+// Mappings to Increase Hit Rates"). When a candidate leaves, only that candidate's keys move. A lookup takes time
+// linear in the number of candidates, and needs no table.
 type Rendezvous struct {
 	hashes  []uint64
 	weights []float64
 }
 
-// NewRendezvous builds the assignment. It reads only names and weights.
+// NewRendezvous builds the assignment from the candidates' names and weights alone.
 func NewRendezvous(candidates []Candidate) *Rendezvous {
 	r := &Rendezvous{}
 	for _, c := range candidates {

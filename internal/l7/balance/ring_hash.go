@@ -7,15 +7,15 @@ import (
 	"slices"
 )
 
-// ringHash places points for each candidate on a ring of 2^32 positions, in proportion to its weight. A key belongs to
-// the first point at or after its position (Karger et al., "Consistent Hashing and Random Trees"). When a candidate is
-// removed, only its own keys move. Shares vary by about 8 %, which is more than with maglev.
+// ringHash places points for each candidate on a ring of 2^32 positions, in proportion to the candidate's weight. A key
+// belongs to the first point at or after the key's position (Karger et al., "Consistent Hashing and Random Trees").
+// When a candidate is removed, only its own keys move. Shares vary by about 8 %, which is more than with maglev.
 type ringHash struct {
 	set
 	loadBound
 	points []point  // sorted by position
-	first  []uint32 // maps the upper bits of a position to the first point at or after it
-	shift  int      // a position shifted right by this is an index into first
+	first  []uint32 // maps the upper bits of a position to the first point at or after that position
+	shift  int      // a position shifted right by this many bits is an index into first
 }
 
 // point is one of a candidate's points on the ring.
@@ -24,8 +24,8 @@ type point struct {
 	owner uint16 // index in set
 }
 
-// A candidate of average weight has 160 points. In pools of more than 6 553 candidates it
-// has fewer, so that a ring has about a million points of 8 bytes at most.
+// A candidate of average weight has 160 points. In pools of more than 6 553 candidates, each candidate has fewer
+// points, so that a ring has at most about a million points of 8 bytes.
 const (
 	defaultPoints = 160
 	maxPoints     = 1 << 20

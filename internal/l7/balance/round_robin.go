@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// roundRobin picks the candidates in turns, by weight and evenly spread, without a lock. It
-// is a static stride scheduler.
+// roundRobin picks the candidates in turns, by weight and evenly spread, without a lock. The algorithm is a static
+// stride scheduler.
 //
 // A shared counter iterates over the candidates in rounds. If max is the largest weight, a candidate with weight w gets
 // a turn in w out of every max rounds, and is skipped in the others. For example, if a, b and c have weights 5, 1 and
@@ -16,7 +16,7 @@ type roundRobin struct {
 	max    uint64
 	turns  []uint16 // the precomputed picks of max rounds; nil unless most candidates are skipped
 	id     uint64
-	shared *atomic.Uint64 // if set, it is used instead of first and counter
+	shared *atomic.Uint64 // if set, used instead of first and counter
 	first  atomic.Uint64  // the random offset at which the turns start
 
 	_       [56]byte      // keeps counter off the cache line of the fields above, which each pick reads
@@ -50,8 +50,8 @@ func (r *roundRobin) init(candidates []Candidate, o Options) {
 	}
 }
 
-// If one candidate has 1000 times the weight of 10 000 others, nearly all of them are skipped in each round. In such
-// cases the turns are precomputed in a list, with 2 bytes per turn and at most 4 MiB.
+// If one candidate has 1000 times the weight of each of 10 000 other candidates, nearly all candidates are skipped in
+// each round. In such cases the turns are precomputed in a list, with 2 bytes per turn and at most 4 MiB.
 const (
 	maxSkips     = 4 // the list is built above this many skipped candidates per turn
 	maxScheduled = 1 << 21
@@ -59,7 +59,7 @@ const (
 
 // schedule lists the turns of max rounds in their order.
 func (r *roundRobin) schedule(sum uint64) {
-	next := make([]uint32, r.max+1) // for each round, the index of its next turn
+	next := make([]uint32, r.max+1) // for each round, the index of that round's next turn
 	r.eachTurn(func(round uint64, _ int) { next[round+1]++ })
 	for round := range r.max {
 		next[round+1] += next[round]
@@ -103,7 +103,7 @@ func (r *roundRobin) Pick(o PickOptions) int {
 	return -1
 }
 
-// nextAllowed advances to the next turn whose candidate is not excluded. It returns that candidate's index in set, or
+// nextAllowed advances to the next turn whose candidate is not excluded, and returns that candidate's index in set, or
 // -1.
 func (r *roundRobin) nextAllowed(o *PickOptions) int {
 	if len(r.index) == 0 {
@@ -123,10 +123,10 @@ func (r *roundRobin) nextAllowed(o *PickOptions) int {
 	return slices.Index(r.index, r.firstAllowed(below(o.Random, len(r.index)), o))
 }
 
-// take reserves n consecutive turns, and returns the number of the first.
+// take reserves n consecutive turns, and returns the number of the first turn.
 //
-// The rotation starts at a random turn, because a balancer is rebuilt whenever a candidate goes up or down. If it
-// always started at the same turn, the first candidates would get more requests than the last.
+// The rotation starts at a random turn, because a balancer is rebuilt whenever a candidate goes up or down. If the
+// rotation always started at the same turn, the first candidates would get more requests than the last.
 func (r *roundRobin) take(n, random uint64) uint64 {
 	if r.shared != nil {
 		return r.shared.Add(n) - n
@@ -137,8 +137,8 @@ func (r *roundRobin) take(n, random uint64) uint64 {
 	return r.counter.Add(n) - n
 }
 
-// turn returns the candidate that has the next turn, as an index in set. It returns false if the candidate is
-// skipped in this round.
+// turn returns the candidate that has the next turn, as an index in set. ok is false if the candidate is skipped in
+// this round.
 func (r *roundRobin) turn(o *PickOptions) (i int, ok bool) {
 	turn, n := o.Turns.next(r, o), uint64(len(r.index))
 	turn += r.first.Load()
@@ -148,9 +148,9 @@ func (r *roundRobin) turn(o *PickOptions) (i int, ok bool) {
 	return int(turn % n), r.hasTurn(turn/n, turn%n)
 }
 
-// hasTurn reports whether candidate i has a turn in a round. The w turns of a candidate are
-// spread evenly over max rounds. Each candidate has another offset, so that candidates with
-// equal weights have their turns in different rounds.
+// hasTurn reports whether candidate i has a turn in a round. A candidate with weight w has w turns, spread evenly over
+// max rounds. Each candidate has a different offset, so that candidates with equal weights have their turns in
+// different rounds.
 func (r *roundRobin) hasTurn(round, i uint64) bool {
 	w := r.weight[i]
 	if w == r.max {

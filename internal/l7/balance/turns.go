@@ -7,7 +7,7 @@ import (
 
 // Turns holds the turns that one thread has reserved in advance, so that the thread need not write to a balancer's
 // shared counter for each pick. A thread that picks less than once a second reserves one turn at a time. A busier
-// thread reserves a run of consecutive turns. It discards unused turns only at the end of a long burst. So each
+// thread reserves a run of consecutive turns, and discards unused turns only at the end of a long burst. So each
 // candidate still gets its share, but picks are in order only within each thread. The zero value is ready to use.
 type Turns [16]run
 
@@ -53,7 +53,7 @@ func (t *Turns) next(r *roundRobin, o *PickOptions) uint64 {
 	}
 	own.lastPick = o.Now
 	if paused {
-		if own.picks > maxRun { // drop the rest of a long run, which would put occasional requests out of order
+		if own.picks > maxRun { // drop the rest of a long run, because using it would put occasional requests out of order
 			own.next = own.end
 		}
 		own.picks = 0
