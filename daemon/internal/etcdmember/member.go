@@ -146,10 +146,10 @@ func (m *Manager) failed(err error, crashed bool) {
 	}
 }
 
-// mayResume reports whether the member may start for the first time in this process. The member's disk could have been
-// restored from an old image. The member would then have forgotten entries that it acknowledged, and its vote could
-// elect a leader that lacks those entries. So the node waits for its peers' rosters, and lets the other voters elect a
-// leader first if they form a majority.
+// mayResume reports whether the member may start now. It delays only the member's first start after the supervisor has
+// started, because the disk may have been restored from an old image. The member would then have forgotten entries that
+// it acknowledged, and its vote could elect a leader that lacks those entries. So the node waits for its peers' rosters.
+// If the other voters form a majority, it lets them elect a leader first.
 func (m *Manager) mayResume() bool {
 	waited := time.Since(m.opened)
 	if m.noQuorum == nil || m.exits > 0 || waited > deferFor {

@@ -166,7 +166,9 @@ type Reload struct {
 
 // datapathState tracks whether the loop must call Datapath.Apply again.
 type datapathState struct {
-	force bool      // apply even an equal Steering, since a descriptor number may be reused
+	// force makes the loop call Apply even if the Steering has not changed. A Steering identifies sockets by descriptor
+	// number, so it can look unchanged when a new socket has reused the number of a closed one.
+	force bool
 	err   error     // nil if the last Apply succeeded
 	retry time.Time // earliest time of the next attempt
 }

@@ -11,7 +11,8 @@ import (
 type ConnectionIDs = server.ConnectionIDs
 
 // Accept starts accepting connections on fd, a non-blocking listening socket, on the loop of the thread with this
-// index. The proxy takes ownership of fd, even if Accept fails. It fails if the thread or the listener does not exist.
+// index. The proxy takes ownership of fd, even if Accept fails. Accept fails if the thread or the listener
+// does not exist.
 func (p *Proxy) Accept(index int, listener string, fd int) error {
 	return p.server.Accept(index, listener, fd)
 }

@@ -69,8 +69,9 @@ func isUnchanged(next, old *engine.Listener) bool {
 // the connection's address, provided that this listener can continue the connection. Otherwise the old listener keeps
 // the connection.
 //
-// If one of a listener's additional addresses is removed, the connections to that address pass to the listener's first
-// address. That is needed because an upgrade hands over only connections whose listener exists.
+// Each additional address of a listener is a separate listener, such as web:8080 for web. If web:8080 is removed and no
+// other listener can continue its connections, their successor is web. They need a successor because an upgrade hands
+// over only connections whose listener exists.
 func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok bool) {
 	name := conn.clientInfo().Listener
 	old := d.before.Listeners[name]
