@@ -13,8 +13,8 @@ import (
 // the path MTU.
 
 const (
-	// Every paddedEvery-th heartbeat is padded. With more than 16 peers, about 4 peers get a padded heartbeat in each
-	// round.
+	// One in paddedEvery heartbeats to a peer is padded. With many peers, padding becomes rarer, so that only about
+	// paddedEvery peers get a padded heartbeat in each round.
 	paddedEvery = 4
 	// paddedRarely is the factor by which padding becomes rarer while replies are slow, because the link may be full.
 	paddedRarely = 8

@@ -108,8 +108,8 @@ func (f *fetch) ownerIsLate() {
 	f.x.ClientGone(errOwnerSilent)
 }
 
-// leaveFormerOwners makes waiting fetches abandon nodes that no longer own their response. Otherwise two nodes that
-// each took the other for the owner could wait for each other.
+// leaveFormerOwners stops a fetch from waiting for a node if that node no longer owns the response. Otherwise two nodes
+// could wait for each other, because each had chosen the other as the owner.
 func (t *thread) leaveFormerOwners() {
 	c := t.cache.peers.Nodes()
 	var waiting []*fetch

@@ -28,7 +28,7 @@ type RouteCache struct {
 	filterIndex int          // index of the cache filter in the route's chain
 	edits       bool         // the cache filter or an earlier one has an Upstream phase
 	identifies  []int        // indexes of earlier filters that identify the user
-	selecting   []int        // indexes of earlier filters that change the key if they are skipped
+	selecting   []int        // indexes of earlier conditional filters; a request that skips one gets another key
 	inner       engine.Chain // the filters after the cache
 
 	ownerRoute *engine.Route // used for requests to a response's owner, see owner.go

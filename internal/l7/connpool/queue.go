@@ -104,7 +104,7 @@ func (q *Queue) NoteLoss(now time.Duration) {
 }
 
 // HasWokenBefore reports whether an entry that was added before the given time has been woken and is about to connect.
-// Waiters in another queue for the same backend then leave the room to that entry.
+// Waiters in another queue for the same backend then let that entry connect first.
 func (q *Queue) HasWokenBefore(since time.Duration) bool {
 	if q.Count.Load() == 0 {
 		return false
