@@ -261,7 +261,7 @@ func (lc *Lifecycle) preview(ctx context.Context, now running, e edit) (running,
 		done.NotInForce = then.notInForce()
 	}
 	if !e.follows && !e.decided {
-		if err := lc.review(ctx, now, then, e, &done); err != nil {
+		if err := lc.review(now, then, e, &done); err != nil {
 			lc.rejected(e, err)
 			return then, api.ChangeResult{}, err
 		}

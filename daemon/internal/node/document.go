@@ -24,7 +24,6 @@ const (
 	adoptAction  = "adopt"
 	applyAction  = "apply"
 	diffAction   = "diff"
-	putAction    = "put"
 )
 
 // ownedByFile returns the error for an attempt to edit objects that the configuration file owns.

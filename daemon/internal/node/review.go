@@ -3,7 +3,6 @@ package node
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"maps"
 	"slices"
 	"time"
@@ -23,8 +22,6 @@ import (
 const (
 	forceHint = "add --force if that is intended"
 	emptyHint = "write `" + netlist.EmptyMark + "` into a list that is empty on purpose"
-
-	staleCopyHint = "update or remove this copy, or send it with `lbctl config put`"
 )
 
 // Notes returns the notes about a parsed configuration, given the contents of its files.
@@ -53,7 +50,7 @@ func (o Origin) notes(r running, at time.Time) config.Errors {
 }
 
 // review adds notes to the result of an operator's edit. It rejects a harmful edit unless --force is set.
-func (lc *Lifecycle) review(ctx context.Context, now, then running, e edit, done *api.ChangeResult) error {
+func (lc *Lifecycle) review(now, then running, e edit, done *api.ChangeResult) error {
 	harm := lc.emptiedPools(now, then, e)
 	if !e.onlyBackends {
 		at := lc.now()
@@ -65,7 +62,7 @@ func (lc *Lifecycle) review(ctx context.Context, now, then running, e edit, done
 		harm = slices.Concat(fatal, lostHosts(now, then, at), emptiedLists(now, then), lostRoutes(now.listed, then.listed), harm)
 	}
 	if e.action == applyAction || e.action == diffAction {
-		harm = slices.Concat(harm, undoneRenewals(now, then), lc.undonePuts(ctx, now, then))
+		harm = append(harm, undoneRenewals(now, then)...)
 	}
 	for _, h := range harm[:min(len(harm), maxFileTroubles)] {
 		done.Fatal = append(done.Fatal, h.Public())
@@ -166,7 +163,8 @@ func undoneRenewals(now, then running) (all config.Errors) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(then.shared.Files())) {
 		if supersedes(now.contents[name], then.contents[name]) {
-			all = append(all, config.FatalNote(name, staleCopyHint, "it is older than the one in use"))
+			all = append(all,
+				config.FatalNote(name, "update or remove this copy, or send it with `lbctl config put`", "it is older than the one in use"))
 		}
 	}
 	return all

@@ -32,7 +32,7 @@ func (lc *Lifecycle) PutFiles(ctx context.Context, files map[string]api.File, a 
 		return api.ChangeResult{}, fail(Invalid, "", "the request has no files")
 	}
 	return lc.change(ctx,
-		edit{action: putAction + " " + words.SomeOf(names), command: commandWith(putAction, files), ChangeOptions: a, confirmable: true,
+		edit{action: "put " + words.SomeOf(names), command: commandWith("put", files), ChangeOptions: a, confirmable: true,
 			next: func(now running) (source, error) {
 				if now.owner == datadir.OwnedFile {
 					return source{}, fail(OwnedByFile, "", "this node reads its files by itself, because %s configures it; "+
