@@ -44,7 +44,7 @@ __attribute__((noinline)) int count_syn_at(struct vip *vip, struct address *dst,
 	return 0;
 }
 
-/* Counts a packet that this node takes as its owner, if it is a SYN. */
+/* Counts the packet if it is a SYN. Called for packets whose flow this node serves itself. */
 INLINE void count_syn(struct packet *p)
 {
 	if (unlikely(p->kind == KIND_SYN))

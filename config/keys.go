@@ -1437,7 +1437,8 @@ type Backend struct {
 	CheckAddress string `key:"check_address"`
 }
 
-// Discovery finds backends for a pool, in addition to those that the pool lists. It has exactly one source.
+// Discovery finds backends for a pool, in addition to the backends that the pool lists. A Discovery has exactly one
+// source.
 type Discovery struct {
 	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again at least every 10 s.
 	// Without `servers`, lbd uses the host's resolver configuration.

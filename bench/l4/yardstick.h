@@ -38,7 +38,7 @@ struct yard_flow6 {
 
 struct yard_place {
 	__u32 real, unused;
-	__u64 at;	/* of UDP: when it was seen last */
+	__u64 at;	/* when a UDP flow was last seen */
 };
 
 struct yard_real {
