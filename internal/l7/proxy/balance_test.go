@@ -74,7 +74,7 @@ func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
 			l := startLab(t, labOptions{threads: 2}, "trusted: [127.0.0.0/8]\n"+
 				poolWith("balance: "+name+", hash: { "+c.hash+" }", origins...))
 			owners := map[string]bool{}
-			for user := range 40 {
+			for user := range 120 { // so many that no backend stays without a user by chance
 				var first string
 				for range 3 {
 					got := l.dial().send("GET / HTTP/1.1\r\nHost: a\r\n" + fmt.Sprintf(c.field, user) + "\r\n\r\n").response().body
@@ -87,7 +87,7 @@ func TestRequestsWithTheSameKeyGoToTheSameBackend(t *testing.T) {
 				owners[first] = true
 			}
 			if len(owners) != len(origins) {
-				t.Errorf("%s by %s: 40 users have only the backends %v", name, c.hash, owners)
+				t.Errorf("%s by %s: 120 users have only the backends %v", name, c.hash, owners)
 			}
 		}
 	}
