@@ -85,8 +85,10 @@ func (n *Node) unsavedOverride(err error) error {
 	}
 	n.unwritten(err)
 	if errors.Is(err, datadir.ErrHanging) {
-		return fail(Late, "check the disk", "the override is applied, but a restart may undo it, "+
+		late := fail(Late, "check the disk", "the override is applied, but a restart may undo it, "+
 			"because the write to %s has not finished after %v", n.dataDir.Path, datadir.OverrideTimeout)
+		late.Err = err
+		return late
 	}
 	return because(err, Unwritable, datadir.WriteHint, "the override cannot be saved, so it was not applied")
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"time"
 
@@ -67,13 +68,17 @@ func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api
 	err := n.saveOverrides(ctx, a, func(now *Snapshot) (datadir.Overrides, error) {
 		return datadir.Overrides{Listeners: from.Listeners, DrainSince: now.Overrides.DrainSince}, nil
 	}, lb.Event{Kind: "node.restore", Subject: n.booted.Node.Name, Detail: "overrides of a backup, by " + a.By})
-	if err != nil || a.DryRun {
+	if err != nil && !errors.Is(err, datadir.ErrHanging) || a.DryRun {
 		return err
 	}
+	unsaved := err // a hanging disk has not kept the drains from taking effect, so the other overrides must follow
 	n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.opts.Now()) })
 	receipt, err := n.backends.Restore(from.Backends, a.By)
 	if err != nil {
 		return n.unsavedOverride(err)
+	}
+	if unsaved != nil {
+		return unsaved
 	}
 	return n.awaitNodes(ctx, receipt, "")
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/daemon/internal/sharedconfig"
 	"github.com/cirque-lb/lb/internal/api"
@@ -239,10 +240,9 @@ func TestABrokenFileStaysAProblemAfterAnEditThatReadsNoFiles(t *testing.T) {
 	}
 }
 
-// A named pipe stands for the disk: opening it for a write hangs until the test opens it too.
-func TestANodeWithAHangingDiskCanBeDrained(t *testing.T) {
-	testenv.SkipIfShort(t)
-	t.Parallel()
+// startWithHangingDisk starts a node that cannot finish saving its drains. A named pipe stands for the disk: opening
+// the pipe for a write hangs until the end of the test opens it too.
+func startWithHangingDisk(t *testing.T) *Node {
 	var passed atomic.Int64
 	n := startWithoutQuorum(t, &passed)
 	after(t, n, &passed, storeTime)
@@ -250,6 +250,21 @@ func TestANodeWithAHangingDiskCanBeDrained(t *testing.T) {
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() {
+		if _, err := os.ReadFile(path); err != nil { // ends the write
+			t.Error(err)
+		}
+		if err := n.overrideWriter.Do(time.Minute, func() error { return nil }); err != nil { // waits for the end of that write
+			t.Error(err)
+		}
+	})
+	return n
+}
+
+func TestANodeWithAHangingDiskCanBeDrained(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	n := startWithHangingDisk(t)
 	err := n.DrainNode(t.Context(), "", true, api.ChangeOptions{})
 	if err == nil || !strings.Contains(err.Error(), "a restart may undo it") {
 		t.Errorf("got the error %v, want one that says that the drain is not saved", err)
@@ -257,10 +272,18 @@ func TestANodeWithAHangingDiskCanBeDrained(t *testing.T) {
 	if n.Snapshot().Overrides.DrainSince.IsZero() {
 		t.Error("the node does not drain")
 	}
-	if _, err := os.ReadFile(path); err != nil { // ends the write
-		t.Error(err)
+}
+
+func TestARestoreOnAHangingDiskAppliesAllOverrides(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	n := startWithHangingDisk(t)
+	id := lb.BackendID{Pool: "app", Address: "127.0.0.1:9001"}
+	err := n.RestoreOverrides(t.Context(), BackupOverrides{Backends: map[lb.BackendID]state.Admin{id: {Drain: true}}}, api.ChangeOptions{})
+	if err == nil || !strings.Contains(err.Error(), "a restart may undo it") {
+		t.Errorf("got the error %v, want one that says that the overrides are not saved", err)
 	}
-	if err := n.overrideWriter.Do(time.Minute, func() error { return nil }); err != nil { // waits for the end of that write
-		t.Error(err)
+	if !n.backends.State().Backends[id].Drain {
+		t.Error("the backend does not drain")
 	}
 }
