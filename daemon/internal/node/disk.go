@@ -51,7 +51,10 @@ func (n *Node) tickDisk() {
 	}
 	d.trying = true
 	n.group.Go(func() {
-		err := n.opts.State.writable()
+		err := n.opts.State.ensureLocked()
+		if err == nil {
+			err = n.testDisk()
+		}
 		n.doUnlessStopped(func() {
 			d.trying, d.after = false, n.opts.Now().Add(diskRetryEvery)
 			if d.err != nil && err == nil {
@@ -62,28 +65,27 @@ func (n *Node) tickDisk() {
 	})
 }
 
-// writable tests whether data_dir accepts writes. If data_dir could not be locked at startup, writable also takes the
-// lock.
-func (s *State) writable() error {
+// ensureLocked locks data_dir, if that was not possible at startup.
+func (s *State) ensureLocked() error {
 	if s.lock == nil {
 		if err := s.lockDir(); err != nil {
 			return err
 		}
 	}
-	if s.lockErr != nil {
-		return s.lockErr
-	}
-	return s.dir.Try()
+	return s.lockErr
 }
 
 // diskHangTimeout is how long a test write may take before the disk counts as hanging.
 const diskHangTimeout = 10 * time.Second
 
+// testDisk writes a test file to data_dir. It returns datadir.ErrHanging if the write takes longer than diskHangTimeout.
+func (n *Node) testDisk() error { return n.diskTests.Do(diskHangTimeout, n.dataDir.Try) }
+
 // CheckDisk returns an error if writes to data_dir hang. The supervisor must not be replaced in that state, because an
 // outgoing supervisor stops steering packets and then waits for its last writes. A hanging write would therefore stall
 // the replacement. A write that fails promptly is harmless here, because it delays nothing.
 func (n *Node) CheckDisk() error {
-	if err := n.diskTests.Do(diskHangTimeout, n.dataDir.Try); errors.Is(err, datadir.ErrHanging) {
+	if err := n.testDisk(); errors.Is(err, datadir.ErrHanging) {
 		n.unwritten(err)
 		return fail(NotReady, "check the disk, then repeat the command",
 			"a write to %s has not finished after %v, so nothing was changed", n.dataDir.Path, diskHangTimeout)

@@ -115,7 +115,7 @@ type Node struct {
 	// close descriptors. So the supervisor never closes a descriptor that the datapath is using.
 	sockets sync.Mutex
 
-	diskTests datadir.Writer // runs the test writes of CheckDisk
+	diskTests datadir.Writer // runs the writes of testDisk
 	config    *Lifecycle
 	purges    *purge.Purger // purges the HTTP cache
 	canaries  *canary.Controller
