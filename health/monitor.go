@@ -135,8 +135,8 @@ type Monitor struct {
 	recent  bool                 // see Restore
 }
 
-// key identifies a target's state across updates. A key's hash must stay the same between versions of lbd, so a new
-// field in config.Check needs json:",omitzero".
+// key identifies a target's state across updates. A key's hash must stay the same between versions of lbd. The hash
+// covers the check's JSON, so a new field in config.Check needs json:",omitzero".
 type key struct {
 	id    lb.BackendID
 	check string
@@ -151,9 +151,9 @@ func (t Target) key() key {
 	return key{t.ID, string(text)}
 }
 
-// withoutSecrets clears the values that may be credentials. Key hashes are gossiped and saved to disk, so a hash that
-// covered a password would let a reader test guesses. Clearing the values also lets a backend keep its state when a
-// credential is replaced.
+// withoutSecrets clears the values that may be credentials. The hash of a key is gossiped and saved to disk. If it
+// covered a password, anyone who saw the hash could test guesses of the password against it. Clearing the values also
+// lets a backend keep its state when a credential is replaced.
 func withoutSecrets(c config.Check) config.Check {
 	c.Headers, c.Send, c.Steps = nil, "", slices.Clone(c.Steps)
 	for i := range c.Steps {
@@ -282,7 +282,7 @@ func (m *Monitor) list(targets []Target, passed map[lb.BackendID]bool) []*target
 	var k key
 	for i := range targets {
 		want := &targets[i]
-		// Comparing a check with the previous target's check is much faster than computing a key.
+		// Compute a new key only if the check differs from the previous target's check. The comparison is much faster.
 		if i == 0 || want.isPath() || targets[i-1].isPath() || !reflect.DeepEqual(&want.Check, &targets[i-1].Check) {
 			k = want.key()
 		}

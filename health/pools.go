@@ -13,13 +13,14 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks backends of a lost pool. A few
-// probes suffice for a reachable pool, because one success shows that the pool is reachable. A pool is confirmed as
-// lost only if all probes fail.
+// Recheck probes at most maxRechecks backends of a reachable pool, and maxLostRechecks backends of a lost pool (see
+// LostPools). The numbers differ because a single success confirms that a pool is reachable, whereas only many failures
+// confirm that it is lost.
 const maxRechecks, maxLostRechecks = 3, 32
 
-// Recheck tests a lost pool with about lostProbes probes, started extraEvery apart. If a pool or a link drops 60 % of
-// the SYNs, three probes in a row often fail, but 24 all fail only once in 200 000 times.
+// Recheck tests a lost pool with about lostProbes probes, started extraEvery apart. It takes that many to tell a lost
+// pool from heavy packet loss. For example, if 60 % of the SYNs are dropped, three probes in a row often fail. But 24
+// in a row fail only once in 200 000 times.
 const lostProbes, extraEvery = 24, 10 * time.Millisecond
 
 // Ignore sets the backends that get no requests, so that LostPools, LastSuccess and Recheck disregard those backends.
@@ -69,7 +70,7 @@ func allFail(targets []*target) bool {
 
 // isLost reports whether the backend is down in a way that a fault on this node could explain. A backend that replies
 // is not lost, even with a 503, because any reply shows that the network works. An overloaded backend is not lost
-// either. Such a backend rejects checks from all nodes at random, so a peer's success proves nothing about this node.
+// either. It fails checks at random, so this node's check may fail and a peer's succeed without any fault on this node.
 func (t *target) isLost() bool {
 	recent := t.results[:min(len(t.results), max(t.Check.Fall, 1))]
 	return t.state.health == lb.Down && !slices.ContainsFunc(recent, hasReached)
@@ -148,9 +149,9 @@ func (t *target) passes() bool {
 	return t.results[0].OK && (!t.isPath() || t.results[0].Detail == t.Path.Replied())
 }
 
-// cutOffPools returns the pools that this node may be unable to reach. In such a pool, all targets assigned to this
-// node are down, while peers find at least one of those targets up. Peers' results say nothing about this node's
-// network, so this node then probes the whole pool itself.
+// cutOffPools returns the pools that this node may be unable to reach. In such a pool, this node finds all of its
+// assigned targets down, while peers find at least one of them up. This node then probes the whole pool itself, because
+// peers' results do not show whether this node can reach a backend.
 func cutOffPools(targets iter.Seq[*target]) map[string]bool {
 	disputed, reached := map[string]bool{}, map[string]bool{}
 	for t := range targets {

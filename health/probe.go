@@ -221,8 +221,8 @@ func sendHeader(ctx context.Context, conn net.Conn, header []byte) error {
 	return nil
 }
 
-// tlsConfig returns the TLS configuration of a probe. If the check uses TLS but the pool does not, there are no
-// settings with which to verify the backend's certificate.
+// tlsConfig returns the TLS configuration of a probe. If the check uses TLS but the pool does not, the backend's
+// certificate is not verified, because the settings for that belong to the pool's TLS.
 func (t Target) tlsConfig() *tls.Config {
 	config := &tls.Config{InsecureSkipVerify: true}
 	if t.TLS != nil {

@@ -70,11 +70,14 @@ func (m *Monitor) refusalOf(t Target, err error) api.Refusal {
 		return refused.refusal
 	case !errors.As(err, &timeout):
 	case asksAgent && t.ByRole && !t.Check.IsDatabase():
-		// An agent such as Patroni does not queue behind clients, so a timeout does not mean that the agent is busy. A
-		// hung agent cannot demote its server, and that server must lose its clients before another server is elected.
+		// The check asks an agent beside the database, such as Patroni. A timeout then counts as down rather than busy,
+		// because client load does not delay the agent. A hung agent cannot demote its database, so clients must leave
+		// that database before another one is elected primary.
 	case timeout.connected:
 		return api.Silent
-	case !asksAgent && m.served(t.ID, t.Check.Timeout): // a full accept queue drops SYNs, as a dead host does
+	// A full accept queue drops SYNs, which looks like a dead host. But this backend has recently served requests, so
+	// it is alive.
+	case !asksAgent && m.served(t.ID, t.Check.Timeout):
 		return api.Backlogged
 	}
 	return 0

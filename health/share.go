@@ -27,8 +27,8 @@ import (
 // compute the same digest if they have the same backends with the same checks. If a peer's digest of a pool matches,
 // every backend of that pool is up unless the peer lists the backend.
 //
-// With more than 5 nodes, the list of nodes selects the probers. A peer's result then counts only if the peer has the
-// same list, or was a prober under the previous list.
+// With more than 5 nodes, the choice of probers depends on the list of nodes, and two nodes may have different lists. A
+// peer's result then counts only if the peer has the same list as this node, or was a prober under the previous list.
 const (
 	allProbeLimit     = 5 // nodes
 	probersPerBackend = 3
@@ -265,10 +265,9 @@ func (s *sharing) resultsOf(t *target) (r peerResults) {
 	return r
 }
 
-// startProbing schedules a target that this node did not probe before. When a node of a large cluster fails, other
-// nodes take over its targets. So that their first probes do not coincide, each first probe is delayed by up to one
-// interval, according to the target's hash. A target without a known health is probed at once.
-// is probed at once.
+// startProbing schedules a target that this node did not probe before, for example because the target's prober has
+// failed. Many targets may change hands at once, so their first probes are spread over one interval by each target's
+// hash. A target without a known health is probed at once.
 func (m *Monitor) startProbing(t *target) {
 	if t.inFlight || t.scheduled {
 		return

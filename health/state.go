@@ -44,8 +44,8 @@ func (s state) isContradicted() bool {
 	return s.streak > 0 && s.ok == s.health.Fails() || s.health == lb.Busy && s.downs > 0
 }
 
-// frozenAfter is how long a busy backend may stay silent before it counts as down. The time runs only while other
-// backends take the silent backend's traffic, so a backend that was merely overloaded has emptied its queue by then.
+// frozenAfter is how long a busy backend may leave probes unanswered before it counts as down. The time runs only while
+// other backends take its traffic. A backend that was merely overloaded has therefore emptied its queue by then.
 const frozenAfter = 30 * time.Second
 
 // advance applies the result of a probe to the state of a target. The caller holds mu.
@@ -63,14 +63,14 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 	case r.OK:
 		found = lb.Up
 	case r.Refusal == api.Full && t.ByRole && t.Check.IsDatabase() && t.Check.Role() == "":
-		// With `balance: first`, the standby passes the check too. Counting this backend as busy would let the standby
-		// replace a working writer.
+		// The database is out of connections, but still counts as up. The check requires no role, so a standby passes
+		// it too. If this backend counted as busy, `balance: first` would replace a working writer with the standby.
 		found = lb.Up
 	case r.Refusal == api.WrongRole, isFrozen:
 		fall = 1 // a repetition would add no certainty
 	case t.ByRole && t.state.health == lb.Unknown && !t.passedEarlier:
-		// Count the backend as down rather than busy, because a busy backend may get traffic and this backend has never
-		// shown its role.
+		// Count the backend as down rather than busy. A busy backend may get traffic, but no check has confirmed yet
+		// that this backend has the right role.
 	case r.Refusal == api.Full, r.Refusal == api.Silent, r.Refusal == api.Backlogged:
 		found = lb.Busy
 	}

@@ -140,8 +140,9 @@ var responseCodes = map[dnsmessage.RCode]string{
 	dnsmessage.RCodeServerFailure: "SERVFAIL", dnsmessage.RCodeNameError: "NXDOMAIN", dnsmessage.RCodeRefused: "REFUSED",
 }
 
-// For icmpPause after a "port unreachable" message, the absence of a further message proves nothing, because Linux
-// sends only one such message per second to an address, for all ports together.
+// icmpPause is how long unanswered probes are ignored after an ICMP "port unreachable", if silence would pass the
+// check. Linux sends only one such message per second to an address, for all ports together. So a probe of a port that
+// is still closed may get no message.
 const icmpPause = 5 * time.Second
 
 // passesBySilence reports whether a probe succeeds if the datagram gets no reply.

@@ -21,9 +21,9 @@ type Filter struct {
 	// the name of one of the filter's functions.
 	Name string
 
-	// Blocking lets the filter's phases block: each runs on a goroutine while the request waits. Once 256 phases are in
-	// progress in a worker, only clients with few phases in progress may start more, up to 512 in total. Other requests
-	// get a 503.
+	// Blocking lets the filter's phases block: each runs on a goroutine while the request waits. A worker runs 256 such
+	// phases at once for any clients. Beyond that, and up to 512, it starts a phase only if the client has few phases
+	// in progress. Other requests get a 503.
 	Blocking bool
 
 	// MaxBlocking gives the filter its own limit on phases in progress, instead of the shared limit of 256. Raise the
@@ -52,7 +52,7 @@ type Filter struct {
 
 	// Cacheable allows the filter to come after `cache`, where the filter runs only when the cache fetches a response.
 	// Set Cacheable if the Request, Pick and Upstream phases depend only on the URL and on the other parts of the cache
-	// key. These phases then get a new Session, without the Locals of earlier filters.
+	// key. After `cache`, these phases get a new Session, without the Locals of earlier filters.
 	//
 	// Without Cacheable, the proxy assumes that these phases control access. It rejects a configuration that puts the
 	// filter after `cache`, because clients would get stored responses without passing the filter.
@@ -71,10 +71,10 @@ type Filter struct {
 	// rejects paths such as /app/..%2Fsecret with a 400, because some backends would resolve the dots and escape from
 	// the new prefix.
 	RewritesPath bool
-	// AddsNoRights declares that the filter gives a request no additional rights at the backend. This matters for an
-	// ambiguous path, which matches one route but which backends may read as belonging to another. The proxy serves
-	// such a path only through a route that has the filters of both routes. Any further filter on that route must set
-	// AddsNoRights.
+	// AddsNoRights declares that the filter gives a request no additional rights at the backend. This matters for
+	// ambiguous paths. For example, /public/..;/admin matches the route for /public, but some backends read it as
+	// /admin. The proxy serves such a request through one of the two routes only if that route has all the filters of
+	// the other. Each additional filter on that route must set AddsNoRights.
 	AddsNoRights bool
 	// ReadOnly declares that the filter changes neither the requests nor the responses that pass through it. The proxy
 	// then does not check these messages' headers again.
@@ -133,8 +133,8 @@ type Filter struct {
 	// Retries can resend the buffered bytes. A client gets a 503 if the bytes exceed its share of limits.memory, and a
 	// 408 if it sends too slowly.
 	//
-	// For a gRPC stream to an http2 pool, the proxy waits only if the filter has a Request phase, not if the filter
-	// merely buffers.
+	// For a gRPC stream to an http2 pool, the proxy waits for the body only if the filter has a Request phase. It does
+	// not wait for a filter that merely buffers.
 	ReadBody int64
 
 	// Request runs once, after the request head has arrived. If Request returns a response, the client gets that
@@ -148,8 +148,10 @@ type Filter struct {
 
 	// Pick selects the backend of an attempt: one of Session.Backends, or any other address, such as
 	// &l7.Backend{Address: "10.0.3.7:8080"}. A route with such a filter needs no pool. If Pick returns nil, the next
-	// filter or the pool's balancer selects the backend. A handler and a folder count as the last filter of their route, so
-	// a Pick on a listener must return nil for their requests.
+	// filter or the pool's balancer selects the backend.
+	//
+	// A route that serves an http.Handler or a folder does so through its last filter. A Pick on a listener comes
+	// earlier, so it must return nil for the requests of such a route.
 	//
 	// The proxy never substitutes another backend for Pick's choice. If the chosen backend has just been drained or
 	// removed, Pick runs once more. If the second choice is unusable too, the client gets a 503.
@@ -187,9 +189,9 @@ type Filter struct {
 	Log func(*Session, error)
 
 	// Movable reports whether, in an upgrade, the same filter in another worker can continue this request. The other
-	// filter can do so if the remaining phases need no Local, nor anything else that the Request and body phases have
-	// stored. If the response has not begun, the new worker repeats the Upstream phase and discards the result. That
-	// phase must not block.
+	// worker has nothing that the Request and body phases have stored, such as a Local. So return true only if the
+	// remaining phases do not need that state. If the response has not begun, the new worker repeats the Upstream phase
+	// and discards the result. That phase must not block.
 	//
 	// If Movable is nil and the filter has phases other than Request and Log, a request moves only after the client has
 	// received the response head. A request never moves while a filter is reading a body. Movable runs on the loop, at

@@ -138,9 +138,10 @@ func (s *Session) SetTimeout(d time.Duration) {
 }
 
 // Delay makes the request wait for d after this Request phase, without using a goroutine. The wait ends early if the
-// client leaves. Once 1024 requests are waiting in a worker, only clients with few waiting requests may add more, up to
-// 2048 in total. Other requests get a 429, as do those that would wait past their deadline. Delay does nothing if d is
-// not positive.
+// client leaves. Delay does nothing if d is not positive.
+//
+// A worker lets 1024 requests from any clients wait. Beyond that, and up to 2048, a request may wait only if its client
+// has few requests waiting. Other requests get a 429, as do those that would wait past their deadline.
 func (s *Session) Delay(d time.Duration) {
 	if s.proxy != nil && d > 0 {
 		s.proxy.Delay(d)
@@ -199,8 +200,10 @@ func (s *Session) LogField(name, text string) {
 
 // Body returns the beginning of the request body as the client sent it, up to the filter's ReadBody bytes, and whether
 // that is the whole body. Call it in the Request phase. The bytes are valid until the phase returns, and must not be
-// changed, because the backend still gets them. A filter that protects a backend must handle an incomplete body, by
-// setting MaxBody or returning an error.
+// changed, because the backend still gets them.
+//
+// The backend also gets the rest of an incomplete body, which the filter has not seen. So a filter that protects a
+// backend must either set MaxBody, or return an error if complete is false.
 func (s *Session) Body() (body []byte, complete bool) {
 	if s.proxy == nil {
 		return nil, s.Request.Length == 0

@@ -128,7 +128,8 @@ Surrogate-Key, Cache-Tag, xkey and Cache-Groups.
 	return cmd
 }
 
-// showPurged prints the result of each node. It returns the error degraded if any node has not completed the purge.
+// showPurged prints the result of each node. It returns an error of type degraded if any node has not completed the
+// purge.
 func (c *ctl) showPurged(done api.CachePurged) error {
 	scope, _ := done.Scope()
 	missing := 0

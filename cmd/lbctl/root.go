@@ -18,7 +18,8 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// A request times out if, for requestTimeout, the daemon has answered neither the request nor a liveness probe.
+// A request times out after requestTimeout without any answer from the daemon. An answer to a liveness probe counts
+// too, and restarts the time.
 const (
 	requestTimeout = 2 * time.Minute
 	probeEvery     = 15 * time.Second
@@ -130,8 +131,8 @@ func (c *ctl) check(cmd *cobra.Command) error {
 	return nil
 }
 
-// checkFlags rejects empty and negative values. For example, an empty --if-match more likely comes from an unset
-// variable in a script than from a wish to make the change unconditional.
+// checkFlags rejects empty and negative values. For example, an empty --if-match probably comes from an unset variable
+// in a script. Accepting it would silently make the change unconditional.
 func checkFlags(cmd *cobra.Command) (err error) {
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		switch value := f.Value.String(); {
@@ -193,7 +194,7 @@ func (c *ctl) socket() string {
 	return permitted(cfg.Admin.Socket)
 }
 
-// permitted returns the admin socket, or the deploy socket if the user may not connect to any other.
+// permitted returns the admin socket, or the deploy socket if that is the only one to which the user may connect.
 func permitted(socket string) string {
 	if deploy := admin.DeploySocket(socket); unix.Access(socket, unix.W_OK) != nil && unix.Access(deploy, unix.W_OK) == nil {
 		return deploy

@@ -89,8 +89,8 @@ func (c *ctl) runUpgrade(cmd *cobra.Command, o admin.UpgradeRequest, a api.Chang
 	return c.printResult(upgraded{o, h}, o.Binary, "the new workers are serving; the old workers %s%s", state, h.summary())
 }
 
-// awaitSupervisor waits until the node's peers see the node serving again. Failed requests are retried, because nothing
-// listens on the socket while the old supervisor takes over from a new supervisor that has crashed.
+// awaitSupervisor waits until the node's peers see the node serving again. It retries failed requests. If the new
+// supervisor crashes, the old one takes over again, and nothing listens on the socket in between.
 func (c *ctl) awaitSupervisor(cmd *cobra.Command, limit time.Duration) error {
 	return c.wait(cmd, limit, func() (string, bool, error) {
 		ctx, cancel := withTimeout(cmd)

@@ -100,8 +100,8 @@ func (c *ctl) listingFailures(
 	return c.coverCluster(cmd)
 }
 
-// failuresAt returns a backend's last failed requests. An error causes only a warning, so that the rest of `why
-// backend` still works over admin sockets that do not reveal clients and paths.
+// failuresAt returns a backend's last failed requests. Some admin sockets refuse this query, because it reveals clients
+// and paths. An error therefore causes only a warning, and the rest of `why backend` still works.
 func (c *ctl) failuresAt(ctx context.Context, backend string) []stats.FailedRequest {
 	all, err := c.quietView().FailedRequests(ctx)
 	if err != nil {

@@ -237,7 +237,8 @@ func (c *Client) Reload(ctx context.Context, how api.ChangeOptions) (api.ChangeR
 	}
 	how.Match = ""
 	result, err := c.change(ctx, path, how, nil)
-	// The new supervisor has failed, and the previous supervisor is coming back.
+	// If the connection broke after the request was sent, the new supervisor has failed. The previous supervisor then
+	// comes back, so send the request again.
 	if u, ok := errors.AsType[*Unreachable](err); ok && u.Sent {
 		result, err = c.change(ctx, path, how, nil)
 	}
@@ -361,7 +362,7 @@ func (c *Client) sendAcrossUpgrade(ctx context.Context, method, path string, hea
 	for n := 1; ; n++ {
 		res, err := c.send(ctx, method, path, head, body)
 		if u, ok := errors.AsType[*Unreachable](err); ok && !u.Sent && stopping != nil {
-			return nil, stopping // lbd stopped for good, so only the first response tells what became of the change
+			return nil, stopping // lbd did not come back, so report its first response
 		}
 		if e, ok := errors.AsType[*Error](err); !ok || e.Code != CodeRestart || n == maxAttempts {
 			return res, err

@@ -9,12 +9,13 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// clockTolerance is far larger than the error that NTP leaves, and too small to matter to bans, tokens and cached
-// responses.
+// clockTolerance is the largest difference between two nodes' clocks that is ignored. Clocks that use NTP differ by far
+// less, and a difference this small does no harm to bans, tokens or cached responses.
 const clockTolerance = 2 * time.Second
 
-// clockOffset bounds how far another node's clock is ahead of this node's clock. The other node read its clock at some
-// time between the request and the response, so a slow response widens the range and never looks like a wrong clock.
+// clockOffset is the range within which another node's clock is ahead of this node's clock. It is a range because the
+// other node read its clock at an unknown moment between the request and the response. A slow response thus only widens
+// the range, and is never mistaken for a wrong clock.
 type clockOffset struct {
 	node        string // empty if the node has not responded
 	least, most time.Duration

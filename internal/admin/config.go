@@ -138,7 +138,7 @@ func readText(r *http.Request) ([]byte, error) {
 }
 
 func checkContent(text []byte) error {
-	if !hasContent(text) { // such a text is more likely a failed program's output than intended
+	if !hasContent(text) { // an empty text probably comes from a generator that failed
 		return badRequest("the configuration is empty, which would remove all listeners, routes, pools and services; " +
 			"write {} if that is intended")
 	}

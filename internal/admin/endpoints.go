@@ -35,8 +35,8 @@ type endpoint struct {
 	handle       func(*call) error
 }
 
-// param is a query parameter. Unknown parameters are rejected, so that a misspelt dry_run
-// applies nothing.
+// param is a query parameter. Unknown parameters are rejected. Otherwise a request with a misspelt dry_run would really
+// apply its change.
 type param struct {
 	name, kind, text string // kind: string | boolean | integer | duration
 }
@@ -245,8 +245,8 @@ func (p param) check(text string) error {
 	return nil
 }
 
-// options returns the options of a change whose parameters are valid. Call options right before making the change,
-// because options rejects the request if the client has disconnected. Such a client may have sent another change since.
+// options returns the options of a change whose parameters are valid. It rejects the request if the client has
+// disconnected, because that client may have sent a newer change since. So call options right before making the change.
 func (c *call) options() (api.ChangeOptions, error) {
 	by := peer(c.r)
 	if by.gone() {

@@ -115,7 +115,8 @@ func serve(ctx context.Context, l net.Listener, s *http.Server, log *slog.Logger
 	s.Handler, s.ConnContext = countRequests(s.Handler), withConn
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	err := s.Serve(bounded)
-	if !stop() { // Serve has returned, so bounded counts every accepted connection
+	// Serve has returned, so no more connections are accepted and the count in bounded is complete.
+	if !stop() {
 		s.SetKeepAlivesEnabled(false)
 		bounded.awaitEmpty(shutdownTime) // Shutdown would drop a request that is still being read
 		s.Close()

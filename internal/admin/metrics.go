@@ -10,8 +10,8 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// collector exports the samples of a Control as metrics. The collector is unchecked, because the set of metrics depends
-// on the configuration.
+// collector exports the samples of a Control as metrics. It does not declare its metrics in advance, because they
+// depend on the configuration. The Prometheus library calls such a collector "unchecked".
 type collector struct{ control Control }
 
 // Describe sends nothing, which makes the collector unchecked.

@@ -11,9 +11,10 @@ import (
 // rejectOtherSites stops other sites' web pages from reading admin.http through an operator's browser. The browser can
 // reach addresses that those sites cannot reach themselves.
 //
-// On a loopback address, the Host must be an IP address or localhost. This stops DNS rebinding, because a site whose
-// name resolves to 127.0.0.1 sends its own name. On other addresses, host names are legitimate and cannot be checked.
-// On every address, a request that a browser marks as cross-origin is rejected, unless the user followed a link.
+// On a loopback address, the Host must be an IP address or localhost. This stops DNS rebinding, in which a site makes
+// its own name resolve to 127.0.0.1: the browser then still sends that name as the Host. On other addresses, host names
+// are legitimate and cannot be checked. On every address, a request that a browser marks as cross-origin is rejected,
+// unless the user followed a link.
 func rejectOtherSites(bind net.Addr, next http.Handler) http.Handler {
 	a, tcp := bind.(*net.TCPAddr)
 	local := tcp && a.IP.IsLoopback()
@@ -31,8 +32,8 @@ func rejectOtherSites(bind net.Addr, next http.Handler) http.Handler {
 	})
 }
 
-// isLocalName reports whether the value of a Host field is an IP address or localhost, with or without a port. HTTP/1.0
-// has no Host field, and browsers do not use HTTP/1.0.
+// isLocalName reports whether the value of a Host field is an IP address or localhost, with or without a port. A
+// missing Host is accepted too, because only HTTP/1.0 clients omit it, and browsers do not use HTTP/1.0.
 func isLocalName(host string) bool {
 	if host == "" {
 		return true

@@ -48,8 +48,8 @@ func isUserName(name string) bool {
 	return name != "" && len(name) <= 64 && !strings.ContainsFunc(name, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
 }
 
-// peer returns the client of a request. sudoHeader is trusted only from root and from the user of lbd, because both can
-// edit the logs anyway.
+// peer returns the client of a request. Any client could forge sudoHeader, so it is trusted only from root and from the
+// user that runs lbd. These two could edit the logs anyway.
 func peer(r *http.Request) client {
 	a, ok := r.Context().Value(peerKey{}).(client)
 	if !ok {

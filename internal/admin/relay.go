@@ -43,8 +43,8 @@ var (
 	oneNode = param{"node", "string", "name of the node that executes the request"}
 )
 
-// relayedAlone lists the paths that can be relayed to a single node, in addition to the paths in sums. A peer executes
-// no other request, so holding the cluster key is not enough to trigger an upgrade.
+// relayedAlone lists the paths that can be relayed to a single node, in addition to the paths in sums. A node executes
+// no other relayed request. So someone who holds only the cluster key cannot, for example, trigger an upgrade.
 var relayedAlone = []string{"/v1/nodes/drain", "/v1/explain"}
 
 // A Cluster carries requests to other nodes, as cluster.Cluster does.

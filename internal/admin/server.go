@@ -203,7 +203,7 @@ func (a *endpointServer) record(c *call, err error) {
 		Time: time.Now().UTC(), By: peer(c.r).name, Method: c.r.Method, Path: c.r.URL.RequestURI(),
 		Subject: c.subject, Body: c.body, Generation: c.generation, DryRun: c.dry,
 	}
-	if err != nil && problemOf(err).Code != CodeLate { // a late change is already in effect on the workers that responded
+	if err != nil && problemOf(err).Code != CodeLate { // CodeLate is no rejection: the change is in effect on some workers
 		e.Rejected = problemOf(err).Public()
 	}
 	attrs := []any{"method", e.Method, "path", e.Path, "by", e.By, "subject", e.Subject}

@@ -63,9 +63,9 @@ func judge(all []answer[evidence], unanswered []string) Status {
 	return s
 }
 
-// TrafficOfPeers returns the reports of the other nodes that respond, but only if this node's name sorts first among
-// the live nodes. On every other node the result is empty, so that the number of calls grows only linearly with the
-// cluster.
+// TrafficOfPeers returns the reports of the other nodes that respond. Only the live node whose name sorts first
+// collects them, and on every other node the result is empty. If each node asked all others, the number of calls would
+// grow quadratically with the cluster.
 func TrafficOfPeers(ctx context.Context, o Options) []*verdict.Report {
 	a := newAPI(nil, o, everyUser)
 	self, others := a.nodes()

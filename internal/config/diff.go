@@ -114,8 +114,8 @@ func (d *differ) values(path string, old, new reflect.Value) {
 	}
 }
 
-// object compares two objects. If the function equal says that they differ but the walk finds no changed key, the whole
-// object is reported as changed, so that no change is ever hidden.
+// object compares two objects key by key. If no key differs although the function equal finds a difference, the whole
+// object is reported as changed. That way no change is ever hidden.
 func (d *differ) object(path string, old, new reflect.Value) {
 	if equal(old, new) {
 		return

@@ -127,8 +127,8 @@ type structKey struct {
 	name  string
 	index []int
 	// omitted is the index of a bool field that records whether the document omitted the key, or nil. Such a field
-	// exists where omitting a key differs from writing the key's default. For example, the default timeout.idle does
-	// not apply to streams but an explicit timeout.idle does, so RouteTimeout has DefaultIdle beside Idle.
+	// exists where omitting a key differs from writing the key's default. For example, timeout.idle applies to streams
+	// only if it is written explicitly. RouteTimeout therefore has the field DefaultIdle beside Idle.
 	omitted []int
 }
 

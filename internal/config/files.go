@@ -429,7 +429,7 @@ func (r *fileReader) read(name string) {
 		return
 	}
 	if known := r.opts.Known[name]; known != nil && bytes.Equal(known, text) {
-		r.contents[name] = known // comparing a slice with itself later takes no time
+		r.contents[name] = known // share the known slice, which makes later comparisons with it fast
 		return
 	}
 	r.contents[name] = append(make([]byte, 0, len(text)), text...) // never nil

@@ -12,10 +12,12 @@ import (
 // fileKeys are the keys, outside filter settings, whose values name shared files.
 var fileKeys = []string{"file", "cert", "key", "ca", "client_ca", "client_crl"}
 
-// WrittenFiles returns the values in a text that could be names from Config.SharedFiles. A client must not trust the
-// node, and so uses this set to check which files the node may ask for. The client knows neither the node's settings
-// nor the node's filters, so every filter setting counts as a possible name; comments and route paths do not. An
-// included file that is not valid YAML contributes nothing.
+// WrittenFiles returns the values in a configuration text that could be names from Config.SharedFiles. A node tells a
+// client which files to send along with the text. The client must not trust the node, so it checks the requested names
+// against this set.
+//
+// The client does not know the node's settings or filters, so every filter setting counts as a possible name. Comments
+// and route paths do not count. An included file that is not valid YAML contributes nothing.
 func WrittenFiles(text []byte) map[string]bool {
 	names := writtenFiles{}
 	for _, p := range parts("", text) {

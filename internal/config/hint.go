@@ -453,8 +453,7 @@ func hintForVariable(place, text string) string {
 	return variableHints.FindString(text)
 }
 
-// hintForValue returns the hint from valueHints for an invalid value. If no hint matches, the result is the argument
-// otherwise.
+// hintForValue returns the hint from valueHints for an invalid value. If no hint matches, it returns its last argument.
 func hintForValue(place, text, otherwise string) string {
 	for _, s := range valueHints {
 		if s.At != place {

@@ -27,12 +27,12 @@ type Options struct {
 	Previous *Config
 }
 
-// objectSections are the sections that belong to the shared configuration after an adoption. The other sections are the
-// node's settings, and stay in the node's file.
+// objectSections are the sections that `lbctl config adopt` moves to the shared configuration. The other sections are
+// the node's settings, and stay in the node's file.
 var objectSections = []string{"acme", "include", "listeners", "routes", "pools", "services", protectSection}
 
-// protectSection is the only object section that a node takes from its own file when the shared configuration lacks the
-// section. That way, no node loses its blocked networks through an adoption or an upgrade.
+// protectSection is special among objectSections: if the shared configuration lacks it, a node uses the section in its
+// own file. That way, a node keeps blocking its networks after `lbctl config adopt` or an upgrade.
 const protectSection = "protect"
 
 // settingsBeside returns a function that reports whether a section of the node's file applies alongside the given

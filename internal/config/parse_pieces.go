@@ -27,7 +27,8 @@ type placedPiece struct {
 	shared bool // reused from Options.Previous, so the parse has no positions for its fields
 }
 
-// isKnown is the omitter for a parse: it reports whether Options.Previous has a piece with this text.
+// isKnown reports whether Options.Previous has a piece with this text. It serves as the parse's omitter, so the parser
+// skips such pieces.
 func (p *parse) isKnown(text string) bool { return p.known[digestOf(text)] != nil }
 
 // addPieces inserts the pools and certificates that the parser has skipped, and records the text of those that were

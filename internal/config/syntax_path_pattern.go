@@ -30,7 +30,9 @@ func patternProblem(pattern string) (problem, hint string) {
 // unescaped looks in an expression for a character that request paths contain only in escaped form. It returns that
 // character, or "". It also looks inside alternatives, because an alternative with such a character can never match.
 func unescaped(pattern string, parsed *syntax.Regexp) string {
-	for _, r := range pattern { // the parser turns (é|x) into a class
+	// Search the pattern's text, because the parser turns (é|x) into a character class, in which é is no longer a
+	// literal.
+	for _, r := range pattern {
 		if r > unicode.MaxASCII {
 			return string(r)
 		}

@@ -157,10 +157,12 @@ func (c *Config) Reserved() (all ReservedFields) {
 	return all
 }
 
-// Marks returns the marks among the headers in sets. A mark is a header that tells the backend who the client is,
-// because the filter sets the header only for some addresses, or only for requests with some header, cookie or
-// parameter. For example, a filter may set X-Staff only for the office network. Other clients must not be able to send
-// such a header themselves. A header that the conditions read, or that carries the client's address, is not a mark.
+// Marks returns the marks among the headers in sets. A mark is a header whose presence tells the backend who the client
+// is. For example, a filter may set X-Staff only for the office network, so other clients must not be able to send
+// X-Staff themselves.
+//
+// A header is a mark if the filter's conditions require a certain client address, header, cookie or parameter. The
+// exceptions are headers that the conditions read, and headers that carry the client's address.
 func (c *FilterConditions) Marks(sets []string, trusted *TrustedProxies) []string {
 	if len(sets) == 0 || !c.IsConditional() {
 		return nil

@@ -180,8 +180,8 @@ func (v *validator) checkSteps(c *Check) {
 	}
 }
 
-// checkTexts reports texts that look like patterns, escapes or placeholders. A check takes its texts literally, so such
-// a text would make all backends fail.
+// checkTexts reports texts that look like patterns, escapes or placeholders. A check takes its texts literally, so all
+// backends would fail a check with such a text.
 func (v *validator) checkTexts(c *Check) {
 	sent, expected := []*string{&c.Send}, []*string{&c.Body, &c.Receive}
 	for i := range c.Steps {

@@ -51,8 +51,8 @@ func (v *validator) discover(p *Pool) {
 	v.foundName(p)
 }
 
-// discoveredPorts makes a source without a configured port select a UDP port, if only UDP services use the source's
-// pool.
+// discoveredPorts makes a discovery source select a UDP port instead of a TCP port, if only UDP services use its pool.
+// This applies only to sources without a configured port.
 func (v *validator) discoveredPorts() {
 	tcp, udp := v.config.ProxiedPools(), map[string]bool{}
 	for _, s := range v.config.Services {

@@ -17,9 +17,10 @@ type taker struct {
 	service   *Service
 }
 
-// sharesFragments reports whether two takers can share an address. The difficulty is that only a packet's first
-// fragment has the port that tells the takers apart. Two listeners can share an address, because they send a client to
-// the same node. So can two UDP services with the same pool and forward mode, except with NAT, which changes the port.
+// sharesFragments reports whether two takers can share an address. Only a packet's first fragment has the port that
+// tells the takers apart, so both must send a client's fragments to the same place. That holds for two listeners, which
+// select the same node. It also holds for two UDP services with the same pool and forward mode, unless they use NAT,
+// which changes the port.
 func (t taker) sharesFragments(other taker) bool {
 	a, b := t.service, other.service
 	if a == nil || b == nil {

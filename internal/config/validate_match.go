@@ -36,8 +36,9 @@ func (v *validator) filterConditions(f *FilterSpec) {
 	}
 }
 
-// conditionsOnIdentity rejects a when or unless that tests a header which only filters set. No request has such a
-// header when conditions are evaluated, so a guard or a limit meant for some users would apply to none.
+// conditionsOnIdentity rejects a when or unless that tests a header which only filters set. Conditions are evaluated
+// before the filters run, so they never find such a header. For example, a rate limit for requests with a certain user
+// header would never apply.
 func (v *validator) conditionsOnIdentity() {
 	identity := map[string]bool{}
 	for _, name := range v.config.Reserved().Identity {
@@ -152,7 +153,7 @@ func (v *validator) conditions(m *Conditions) {
 func (v *validator) values(m *map[string]Values, what string, check func(at Node, name string, exact []string)) {
 	for _, name := range keys(*m) {
 		at := v.keyAt(m, name)
-		if strings.Contains(name, "*") && what != "header" { // the method arrives does this check for headers
+		if strings.Contains(name, "*") && what != "header" { // for headers, validator.arrives makes this check
 			v.errorNode(at, CodeMatch, "write the whole name", "%s %q: * is not a wildcard in a name", what, name)
 		}
 		for _, value := range (*m)[name] {
@@ -242,7 +243,8 @@ func (v *validator) matchQuery(at Node, name string, exact []string) {
 	}
 }
 
-// arrives rejects a setting that depends on a header which no request can still have when the setting is evaluated.
+// arrives rejects a setting that depends on a header if the proxy always removes that header before it evaluates the
+// setting.
 func (v *validator) arrives(at Node, code, name string) {
 	plain := strings.ReplaceAll(name, "_", "-")
 	switch {

@@ -182,8 +182,9 @@ func (v *validator) noteNot(r *Route) {
 	}
 }
 
-// notePools adds the notes about pools. A pool with a note is never reused: the next parse reads the pool again, and so
-// knows the positions for the note. Conversely, a reused pool had no notes, so its own settings need no second check.
+// notePools adds the notes about pools. A note needs positions, which a pool reused from an earlier parse lacks. So a
+// pool with a note is never reused, and is parsed again each time. It follows that a reused pool had no notes, and that
+// its own settings need no second check.
 func (v *validator) notePools() {
 	used, picking := v.usedPools(), v.config.PickingPools()
 	for _, p := range v.config.Pools {

@@ -22,8 +22,8 @@ type templateUse struct {
 }
 
 // Template compiles a filter setting that is at this node. The document is rejected if a name in the text is neither a
-// placeholder nor a group in the route's pattern. The document is also rejected if a value that is not in the cache key
-// could affect a stored response.
+// placeholder nor a group in the route's pattern. On a route with a cache, it is also rejected if a placeholder could
+// affect a stored response without being part of the cache key.
 func (n Node) Template(text string, use placeholder.Use) (*placeholder.Template, error) {
 	t, err := placeholder.Parse(text, use)
 	if err != nil {

@@ -106,7 +106,8 @@ func (n Network) isWithin(networks []Network) bool {
 }
 
 // mayLeadBack reports whether a redirect could lead to the URL that was requested. A redirect route skips such
-// requests, and they reach the later routes. So such a redirect route hides no later route.
+// requests, so they still reach the later routes. For example, a redirect to https hides no later route from https
+// requests.
 func (v *validator) mayLeadBack(r *Redirect, l *Listener) bool {
 	return r != nil && (r.Scheme == "" || r.Scheme == string(l.Protocol) || len(v.config.Trusted.From) > 0)
 }

@@ -239,8 +239,8 @@ func (d *decoder) items(n ast.Node, t reflect.Type, f field) []ast.Node {
 	return []ast.Node{n}
 }
 
-// isElement reports whether n, which is not a sequence, can be the only element of a list of t. A mapping with none of
-// t's keys cannot be, because such a mapping is probably a list whose elements were given names by mistake.
+// isElement reports whether n, which is not a sequence, can be the only element of a list of t. It returns false for a
+// mapping that has none of t's keys. Such a mapping is probably a list whose elements were given names by mistake.
 func (d *decoder) isElement(n ast.Node, t reflect.Type) bool {
 	m, ok := n.(ast.MapNode)
 	if !ok || isCondition(t) || reflect.PointerTo(t).Implements(reflect.TypeFor[nodeDecoder]()) {

@@ -13,9 +13,9 @@ const (
 	maxFlatEntries = 4 * MaxBackends // a backend and its keys
 )
 
-// checkFlat rejects tokens that cannot occur in a list of backends. The check matters because such a list can come from
-// an untrusted registry, and the parser's memory for a value grows with the value's depth and with the keys around the
-// value.
+// checkFlat rejects tokens that cannot occur in a list of backends. Such a list can come from an untrusted registry,
+// and a crafted list could exhaust memory. That is because the parser's memory for each value grows with the value's
+// depth and with the keys around it.
 func (d *document) checkFlat(tokens token.Tokens) *Error {
 	if !d.flat {
 		return nil

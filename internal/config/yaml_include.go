@@ -91,8 +91,8 @@ func (in *includer) isNew(file string) bool {
 }
 
 // matchingFiles returns the files that match a pattern, sorted by name. Wildcards skip hidden files, such as editors'
-// lock files. Unlike filepath.Glob, matchingFiles fails if the directory is missing or unreadable, because an empty
-// result would make a reload remove all sites in that directory.
+// lock files. Unlike filepath.Glob, matchingFiles fails if the directory is missing or unreadable. If it returned no
+// files instead, a reload would remove all sites that the directory defines.
 func matchingFiles(pattern string) (files []string, err error) {
 	dir, name := filepath.Dir(pattern), filepath.Base(pattern)
 	if !strings.ContainsAny(name, "*?[") {

@@ -8,8 +8,8 @@ import (
 )
 
 // piece is the text of one pool, or of one certificate entry in a listener. A document can have thousands of pieces, so
-// the YAML parser gets only the pieces that a caller needs. The parser always gets the first and the last piece of a
-// list, to confirm that the list is what its indentation suggests.
+// the YAML parser gets only the pieces that a caller needs. The pieces are found by indentation alone. To confirm that
+// result, the parser always gets the first and the last piece of a list.
 type piece struct {
 	text    string
 	line    int

@@ -138,7 +138,9 @@ func (l *routeList) parse(from, to int) (*document, []ast.Node, *Error) {
 	keys := 1
 	source, line := "routes:\n"+l.textOf(from, to), l.entries[from].line
 	if to < len(l.entries) || !l.last {
-		source, keys = source+"end: here", 2 // at the end of a text, the parser would report a different column for a missing value
+		// Append a dummy key. Without it, the parser would report a different column for a value that is missing at the
+		// end.
+		source, keys = source+"end: here", 2
 	}
 	d := &document{file: l.file, lines: strings.Split(source, "\n"), skipped: line - 2}
 	if err := d.parse(source, []gap{{lines: d.skipped}}); err != nil {

@@ -53,8 +53,8 @@ type Spec struct {
 	Chunks int
 	// Compressed values are sent as gzip. The uncompressed JSON may be up to 16 MiB.
 	Compressed bool
-	// Lazy is for a value that all nodes publish after the same event. In a cluster of more than 16 nodes, a lazy value
-	// takes about 10 s to spread, and keeps UDP gossip free for urgent values.
+	// Lazy is for a value that all nodes publish after the same event. In a cluster of more than 16 nodes, such a value
+	// spreads slowly, in about 10 s. That keeps UDP gossip free for urgent values.
 	Lazy bool
 }
 

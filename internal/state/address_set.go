@@ -8,8 +8,8 @@ import (
 )
 
 // AddressSet is an immutable set of backend addresses. It holds their 64-bit hashes in ascending order. Comparing two
-// sets, or sending a set to a worker, therefore touches only 8 bytes per backend. When the set was a map, these two
-// operations took most of the CPU time of a change with 10 000 backends.
+// sets, or sending a set to a worker, therefore touches only 8 bytes per backend. With a map instead, these two
+// operations took most of the CPU time when a pool of 10 000 backends changed.
 type AddressSet []byte
 
 const hashSize = 8

@@ -72,9 +72,10 @@ func Select(p Policy, backends []Backend) Selection {
 
 // selectFirst selects the backend of a pool with a single writer, such as the primary of a database.
 //
-// A backend without a check result does not start serving, because it may be a standby. But it may also be the writer.
-// So after startup, while no backend is serving yet, the backends listed after an unchecked backend wait for that
-// backend's result. Without this wait, the backend with the fastest check would get the first writes.
+// A backend without a check result does not start serving, because it may be a standby. But it may also be the writer,
+// so it must not be skipped either. After startup, while no backend is serving yet, the backends listed after it
+// therefore wait for its result. Without this wait, whichever backend passed its check first would get the first
+// writes.
 //
 // A busy backend serves if no other can take over.
 func (s *Selection) selectFirst(p Policy, backends []Backend) {
@@ -167,8 +168,8 @@ func PolicyOf(p *config.Pool) Policy {
 func (p Policy) awaits(b Backend) bool { return p.AwaitsCheck && b.Health == lb.Unknown && !b.Serves }
 
 // primary returns the index of the only backend that may serve, or -1 if the list order decides. A worker receives a
-// new configuration before the state that names the pool's primary, so in the meantime the worker keeps the backend
-// that is already serving.
+// new configuration first, and only later the state that names the pool's primary. In between, the worker keeps the
+// backend that is already serving.
 func (p Policy) primary(backends []Backend) int {
 	if !p.KeepsPrimary {
 		return -1
@@ -181,12 +182,14 @@ func (p Policy) primary(backends []Backend) int {
 
 // Backend holds what Select needs to know about a backend.
 type Backend struct {
-	Weight     int // the configured weight, before any override
-	Backup     bool
-	Health     lb.Health
-	Admin      Admin
-	Ejected    bool // ejected because its requests are failing
-	Serves     bool // the backend was selected last time, so it keeps serving while a changed check has no result
+	Weight  int // the configured weight, before any override
+	Backup  bool
+	Health  lb.Health
+	Admin   Admin
+	Ejected bool // ejected because its requests are failing
+	// Serves is set if the backend was selected last time. Such a backend keeps serving while a changed check has no
+	// result yet.
+	Serves     bool
 	Primary    bool // see State.Primaries
 	Superseded bool // a newer configuration has a different writer; see State.Writers
 }

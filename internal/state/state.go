@@ -58,8 +58,8 @@ type State struct {
 	Cut bool `json:"cut,omitempty"`
 	// Partitioned is set if a peer is cut off but may be alive. Client packets that arrive at that peer are lost.
 	Partitioned bool `json:"partitioned,omitempty"`
-	// Moved lists the clients whose rows now belong to another node. Their connections are drained, so that they end
-	// between two requests. Tunnels and requests in progress continue.
+	// Moved lists the clients whose row in the forwarding table now belongs to another node. Their connections are
+	// drained, so that they end between two requests. Tunnels and requests in progress continue.
 	Moved []netip.AddrPort `json:"moved,omitempty"`
 	// Listeners lists the draining listeners, which reject new connections and ask open ones to close. The value is
 	// true once drain.timeout has passed, and the remaining connections are then closed.

@@ -104,9 +104,9 @@ func (r *Report) rate(c *Counts, from, to time.Duration) (rate float64) {
 	return rate
 }
 
-// steadyRate returns the request rate that was sustained before the newest n bands. It is the lowest rate in three
-// consecutive periods, so that a burst, such as one visitor loading a page with a hundred images, does not count as
-// normal traffic.
+// steadyRate returns the request rate that was sustained before the newest n bands. It measures three consecutive
+// periods and takes the lowest rate. A short burst, such as one visitor loading a page with a hundred images, therefore
+// does not count as normal traffic.
 func (r *Report) steadyRate(c *Counts, n int) float64 {
 	const minPeriod = 20 * time.Second
 	from, began := r.span(n), c.oldest(bands)

@@ -21,8 +21,8 @@ func EditedRoutes(before, after *config.Config) map[string]Edit {
 		}
 	}
 	edits := map[string]Edit{}
-	// For each host, firstOfLater holds the lowest position in the new order among the routes that came later in the
-	// old order.
+	// firstOfLater detects routes that another route has overtaken. The loop walks the old routes from last to first.
+	// For each host, the map holds the lowest new position of any route visited so far.
 	firstOfLater := map[string]int{}
 	for _, r := range slices.Backward(before.Routes) {
 		var edit Edit

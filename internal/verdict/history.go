@@ -100,7 +100,7 @@ func (h *History) Begin(now time.Time, s stats.Stats) {
 // Add adds the requests since the previous reading to the current step.
 func (h *History) Add(now time.Time, s stats.Stats) {
 	then := h.last.stats
-	if s.Routes.Total < then.Routes.Total { // concurrent readers can overtake each other
+	if s.Routes.Total < then.Routes.Total { // a concurrent reader has already added newer counters
 		return
 	}
 	h.last = reading{now, s}

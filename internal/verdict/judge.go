@@ -24,7 +24,7 @@ const (
 // of a large cluster would hide one broken node.
 func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	total := sum(reports)
-	problems = append(total.problems(), total.rejectingBackends()...) // such a backend fails for all nodes alike
+	problems = append(total.problems(), total.rejectingBackends()...) // a rejecting backend affects all nodes, so only the sum is checked
 	if len(reports) == 1 {
 		return problems, total.notes()
 	}
@@ -55,9 +55,9 @@ func Judge(reports ...*Report) (problems []api.Problem, notes []string) {
 	return problems, total.notes()
 }
 
-// isEditedEverywhere reports whether every node that gets requests for a route has applied an edit to the route. In
-// that case only the sum of the reports shows the edit's effect, because visitors that one node lost may have gone to
-// another node.
+// isEditedEverywhere reports whether every node that gets requests for a route has applied an edit to the route. Such
+// an edit is judged only by the sum of the reports. A drop in one node's traffic proves nothing, because its visitors
+// may have gone to another node.
 func isEditedEverywhere(route string, reports []*Report) bool {
 	return !slices.ContainsFunc(reports, func(r *Report) bool {
 		_, isRequested := r.Routes[route]

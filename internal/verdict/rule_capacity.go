@@ -37,8 +37,9 @@ func quantile(t *stats.Timing, share float64) (low, high float64) {
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 
-// slowRoutes compares each route with its own past, because a route for long polls is slow by design. Three quarters of the responses
-// must be slow, so that expensive requests among cheap ones raise no problem.
+// slowRoutes reports the routes that have become slow. It compares each route with its own past, because some routes,
+// such as those for long polls, are slow by design. Three quarters of the responses must be slow, so a few expensive
+// requests among cheap ones raise no problem.
 func (r *Report) slowRoutes() (all []api.Problem) {
 	for _, route := range sortedKeys(r.Long.Latency) {
 		l, short := r.Long.Latency[route], r.Short.Latency[route]

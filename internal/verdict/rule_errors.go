@@ -26,14 +26,16 @@ type tally struct {
 
 func (t tally) share() float64 { return t.failed / max(t.requests, t.failed, 1) }
 
-// isHigh reports whether there are too many failures. Fewer failures suffice if they make up a third of the requests,
-// because the balancer soon avoids such a backend.
+// isHigh reports whether there are too many failures. Normally that takes minFailures, but fewFailures suffice if they
+// make up a third of the requests. The balancer soon avoids a backend that fails so often, so its count may never reach
+// minFailures.
 func (t tally) isHigh() bool {
 	return t.failed >= minFailures && t.share() >= minFailedShare || t.failed >= fewFailures && t.share() >= 1.0/3
 }
 
-// outlasts reports whether the problem in t still holds, given the newest requests. The problem ends after an unbroken
-// run of successes. The run must be so long that a few requests in it would have failed at the old failure rate.
+// outlasts reports whether the problem in t still holds, given the newest requests. The problem ends after a run of
+// successes in which the old failure rate would have caused fewFailures failures. For example, if 10 % of the requests
+// failed, it ends after 30 successes in a row.
 func (t tally) outlasts(newest tally) bool {
 	return newest.failed > 0 || newest.requests*t.share() < fewFailures
 }
@@ -136,8 +138,8 @@ func (r *Report) changeBeforeErrors(failed *Counts, route *Route) string {
 		first := failed.oldest(band + 1)
 		after := r.tally(failed, &route.Requests, band+1)
 		before := tally{failed: failed.sum(band+1, band+1+earlierBands), requests: route.Requests.sum(band+1, band+1+earlierBands)}
-		// Within a wide band, it is unknown whether the change or the first error came first, unless the route used to
-		// work.
+		// Older bands are wide, so the change and the first error may fall into the same band in unknown order. Blame
+		// such an old change only if the route is known to have served requests back then.
 		isOrdered := band <= minuteBands || route.Served.sum(band, bands) > 0
 		if isOrdered && after.isHigh() && before.share() < after.share()/4 && r.follows(first, band, &route.Served) {
 			return c.Text

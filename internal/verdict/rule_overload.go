@@ -89,7 +89,9 @@ func waitingIn(s stats.Stats) map[string]int {
 func (r *Report) overloadedPools() (all []api.Problem) {
 	for _, pool := range sortedKeys(r.Short.Queues) {
 		q, seconds := r.Short.Queues[pool], r.Short.Length.Seconds()
-		isLong := func(queue int) bool { return queue >= minFailures && float64(queue) >= q.Served/seconds } // Little's law
+		// By Little's law, requests wait a second or more if the queue holds at least as many as the pool serves in a
+		// second.
+		isLong := func(queue int) bool { return queue >= minFailures && float64(queue) >= q.Served/seconds }
 		var evidence string
 		do := "add backends, or raise the limits in `connections` of the pool"
 		switch rejected := int(r.Long.Queues[pool].Rejected); {

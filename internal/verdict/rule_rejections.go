@@ -27,7 +27,7 @@ type outage struct {
 func (r *Report) rejections() (all []api.Problem) {
 	groups, members := map[stats.Cause]*Counts{}, map[stats.Cause][]Failure{}
 	for _, f := range r.Failures {
-		if f.Cause.Rejected && f.Cause.Reason != lb.SourceBlocked { // a ban is meant to stop requests that were served
+		if f.Cause.Rejected && f.Cause.Reason != lb.SourceBlocked { // bans stop served traffic on purpose
 			cause := f.Cause
 			cause.Backend = ""
 			entry(groups, cause).add(&f.Counts)
@@ -110,7 +110,7 @@ func (r *Report) outagesBy(f *Failure) (all []outage) {
 			return []outage{o}
 		}
 	}
-	// Requests move to another route only by a change.
+	// The victim may be another route, whose requests now end up here. Only a configuration change can cause that.
 	onsets := r.onsets(f, true)
 	for victim := range r.Routes {
 		if victim == own {
@@ -143,11 +143,11 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 	expected := edit.UsualRate * age.Seconds()
 
 	areNew := gain >= minFailures && gain >= rejected/2 && t.share() >= 0.2 && r.follows(first, band, &route.Served)
-	// If the route had no requests before the edit, only a filter that rejects the route's very first requests is
-	// suspect.
+	// Normally the route must have served requests before the edit. A route that had no requests at all also counts, if
+	// one of its own filters has rejected requests from the start.
 	workedBefore := edit.ServedBefore >= fewFailures ||
 		isOwn && f.Cause.Reason != "" && route.Requests.sum(n, bands) == 0 && r.span(band)-r.span(first+1) < time.Minute
-	// The margin is two standard deviations of a count of random arrivals.
+	// Allow two standard deviations for chance. For random arrivals, the standard deviation is sqrt(expected).
 	servesAsBefore := edit.ServedSince >= fewFailures && edit.ServedSince >= 0.75*expected-2*math.Sqrt(expected) && !isUnusual(f.Cause)
 	if !areNew || !workedBefore || servesAsBefore || !r.stillRejects(f, &route, t, n) {
 		return outage{}
@@ -159,11 +159,13 @@ func (r *Report) afterEdit(f *Failure, victim string) outage {
 // of the requests.
 func (r *Report) stillRejects(f *Failure, victim *Route, t tally, n int) bool {
 	recent := tally{failed: f.Counts.last(shortBands), requests: f.Counts.last(shortBands) + victim.Served.last(shortBands)}
-	hasRecovered := recent.requests >= 4*minFailures && recent.share() < t.share()/4 // a scanner may keep the rejections from ending
+	// A scanner may still cause some rejections after the fault is fixed, so a much lower share counts as a recovery.
+	hasRecovered := recent.requests >= 4*minFailures && recent.share() < t.share()/4
 	return !hasRecovered && r.continues(&f.Counts, n) && t.outlasts(tally{requests: victim.Served.last(f.Counts.newest())})
 }
 
-// minDisplaced is the number of requests that a route must lose if no edit of the route is to blame.
+// minDisplaced is how many served requests a route must lose to count as harmed, unless the loss follows an edit of the
+// route.
 const minDisplaced = 15
 
 // onsets returns each n for which the rejections rose n bands ago. If needsChange is set, it returns only the onsets
@@ -196,7 +198,9 @@ func (r *Report) displacement(f *Failure, victim string, onsets []int) (best out
 	if len(onsets) == 0 {
 		return best
 	}
-	const maxRepeats = 5 // clients retry, but far more rejections per lost request must have another source
+	// Clients retry, so one lost request can cause several rejections. With more than maxRepeats for each, the
+	// rejections must have another source.
+	const maxRepeats = 5
 	route, highest := r.Routes[victim], 0.0
 	served := &route.Served
 	if victim != f.Cause.Route { // the victim no longer sees the rejected requests at all
@@ -245,9 +249,13 @@ func (r *Report) unusual(f *Failure) outage {
 }
 
 // rejectsAlone returns the window in which a backend rejected nearly all of its requests while the rest of the pool
-// served theirs. It returns nil if there is no such window. A scanner cannot cause this pattern in the long run,
-// because a scanner's requests are spread over the pool. But a short burst may all go to one backend, if the balancer
-// happens to favour that backend or the backend has just returned from a drain. So two of three signs must agree.
+// served theirs. It returns nil if there is no such window.
+//
+// A scanner's requests are normally spread over the pool. But a short burst may all go to one backend, if the balancer
+// favours that backend or it has just returned from a drain. To rule that out, two of these three signs must hold:
+//   - The pattern holds in the long window.
+//   - The rest of the pool rejects almost nothing.
+//   - The rejections have lasted for three bands.
 func (r *Report) rejectsAlone(id lb.BackendID) *Window {
 	if s := r.Short.Backends[id]; s.Requests-s.Rejected >= max(fewFailures, s.Rejected) { // the backend has been repaired
 		return nil
@@ -258,7 +266,7 @@ func (r *Report) rejectsAlone(id lb.BackendID) *Window {
 			continue
 		}
 		rest := w.restOfPool(id)
-		share := (rest.Rejected + 1) / (rest.Requests + 2) // by Laplace's rule, so that a few requests prove little
+		share := (rest.Rejected + 1) / (rest.Requests + 2) // Laplace's rule keeps the estimate near 1/2 if there are few requests
 		if rest.Requests-rest.Rejected-rest.Failures < max(minFailures, b.Rejected/4) || share > 0.6 || math.Pow(share, b.Rejected) > 1e-6 {
 			continue
 		}

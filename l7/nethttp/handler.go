@@ -62,12 +62,12 @@ type handlerCall struct {
 	panicked atomic.Pointer[l7.Error]
 }
 
-// ticketField is the header that carries a ticket to the server: a random key into tickets. All other facts about the
-// client are looked up with that key, so there is no header that a client could forge.
+// ticketField is the header that carries a ticket to the server. A ticket is a random key into the map tickets, where
+// the server looks up all facts about the client. These facts do not travel in headers, so a client cannot forge them.
 const ticketField = "Lbd-Handler-Ticket"
 
-// tickets maps tickets to the handlerCalls that the server has not received yet. The server and the proxy race to
-// remove an entry, and the handler runs only if the server wins.
+// tickets maps tickets to the handlerCalls that the server has not received yet. The server removes an entry when the
+// request arrives, and the proxy removes it when it abandons the attempt. The handler runs only if the server is first.
 var tickets sync.Map
 
 func (f *handler) pick(s *l7.Session) (*l7.Backend, error) {
@@ -186,9 +186,9 @@ func removeUploads(r *http.Request) {
 	}
 }
 
-// duplexWriter adds Connection: close to a response that begins before the request body has been read. In full duplex,
-// net/http may close such a connection without notice. Without the header, the proxy would reuse the connection for
-// another client's request.
+// duplexWriter adds Connection: close to a response that begins before the request body has been read. In full duplex
+// mode, net/http may close the connection after such a response without announcing it. The header stops the proxy from
+// reusing that connection for another client's request.
 type duplexWriter struct {
 	http.ResponseWriter
 	body  watchedBody

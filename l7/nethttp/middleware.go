@@ -246,7 +246,8 @@ func (m *middleware) log(s *l7.Session, err error) {
 		c.responded = true
 		c.next.w.WriteHeader(cmp.Or(s.Result().Status, 499))
 	}
-	if err == nil { // the middleware's context must last until the middleware returns
+	// Wait for the middleware here, because its context must last until it returns.
+	if err == nil {
 		_ = c.finish(s) // a failure is logged, and the response has ended
 	}
 }

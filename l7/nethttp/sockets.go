@@ -14,8 +14,8 @@ import (
 )
 
 // requestsPerSocket limits the concurrent requests on one socket. If all sockets are full, another socket is opened.
-// The limit is far below the proxy's default connection limit per backend, and fits a listening socket's backlog. So a
-// request never queues behind long-running requests.
+// The limit is far below the proxy's default connection limit per backend, and fits a listening socket's backlog. Since
+// neither of those fills up, a request never has to wait for long-running requests to end.
 const requestsPerSocket = 128
 
 // sockets are shared by all handlers in the process. The sockets are opened on demand, so that validation opens none.

@@ -60,9 +60,9 @@ func (s *Session) updates(f bgp.Family, prefixes []netip.Prefix, hop netip.Addr)
 	for part := range slices.Chunk(prefixes, prefixesPerUpdate) {
 		attributes := s.attributes()
 		if hop.Is6() {
-			// The library sends the second next hop only if that hop is link-local. So passing hop twice sends a global
-			// address once, and a link-local address twice. The repetition is needed because the format requires a
-			// link-local next hop to come second (RFC 2545, section 3).
+			// Pass hop as both the first and the second next hop. The format requires a link-local next hop to come
+			// second (RFC 2545, section 3), so such an address must be sent twice. A global address is still sent only
+			// once, because the library omits a second hop that is not link-local.
 			reach, _ := bgp.NewPathAttributeMpReachNLRI(f, nlri(part), hop, hop)
 			all = append(all, bgp.NewBGPUpdateMessage(nil, append(attributes, reach), nil))
 			continue

@@ -37,8 +37,8 @@ func nextHops(local netip.Addr) (ipv4, ipv6 netip.Addr) {
 	return chooseHops(local, nil, false)
 }
 
-// chooseHops returns the first address of each family that a router can reach, trying local first. The result is never
-// a loopback address, or another link-local address of the loopback interface.
+// chooseHops returns the first address of each family that a router can reach, trying local first. It never returns a
+// loopback address. On the loopback interface, it also skips link-local addresses other than local.
 func chooseHops(local netip.Addr, others []netip.Addr, loopback bool) (ipv4, ipv6 netip.Addr) {
 	for _, a := range append([]netip.Addr{local}, others...) {
 		switch {

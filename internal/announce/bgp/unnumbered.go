@@ -28,8 +28,8 @@ var (
 )
 
 // locate returns the router's address. For a peer that is configured by interface, locate searches again before each
-// connection, because a replaced router has a different address and a restarted router has forgotten this node's
-// address.
+// connection. A replaced router has a different address. And a restarted router has forgotten this node's address,
+// which it learns again from the search.
 func (p *peer) locate() (netip.Addr, error) {
 	if p.config.Interface == "" {
 		return p.config.Address, nil
@@ -92,8 +92,9 @@ const watchEvery = 2 * time.Second
 // maxTried bounds the hosts of a link that are tried in turn.
 const maxTried = 64
 
-// findRouter returns the link-local address, with zone, of a router on an interface. Other hosts that forward packets
-// respond too, so findRouter returns an address from tried only if no untried host responds.
+// findRouter returns the link-local address, with zone, of a router on an interface. Any host that forwards packets may
+// respond, not just the BGP router. tried lists the hosts that earlier attempts have used, and findRouter returns one
+// of them only if no other host responds.
 func findRouter(ctx context.Context, name string, tried []netip.Addr) (netip.Addr, error) {
 	i, conn, err := listenAt(name)
 	if err != nil {
@@ -129,8 +130,8 @@ func listenAt(name string) (*net.Interface, *icmp.PacketConn, error) {
 		return nil, nil, &Error{"the interface " + name +
 			" has no link-local IPv6 address", "enable IPv6 on it: ip -6 address show " + name}
 	}
-	// Package net caches an interface name's index for a minute, even if the interface is recreated. Using the numeric
-	// index as the zone refreshes that cache.
+	// Package net caches the index for an interface name for a minute, so it may use the old index of a recreated
+	// interface. Passing the numeric index as the zone refreshes that cache.
 	conn, err := icmp.ListenPacket("ip6:58", addresses[at].WithZone(strconv.Itoa(i.Index)).String())
 	if errors.Is(err, os.ErrPermission) {
 		return nil, nil, &Error{"search for the router: " + err.Error(), "give lbd CAP_NET_RAW"}

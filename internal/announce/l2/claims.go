@@ -26,8 +26,9 @@ const (
 const conflictEvent = "vip.conflict"
 
 // pauses are the delays between the first announcements of a VIP. The announcement is repeated because a frame may be
-// lost. The second pause ends after the programs of a dead previous owner have stopped replying (LOOPS_FAILED_AFTER in
-// bpf/resolve.h). The last pause ends after a live previous owner has stopped replying.
+// lost, and because the VIP's previous owner may still be replying. If that node is dead, its BPF programs have stopped
+// replying by the end of the second pause (LOOPS_FAILED_AFTER in bpf/resolve.h). If it is alive, it has stopped by the
+// end of the last pause.
 var pauses = []time.Duration{500 * time.Millisecond, 500 * time.Millisecond, yieldFor}
 
 // claims decides for which VIPs this node probes, replies and sends announcements. The type uses no clock and no I/O.
@@ -118,8 +119,8 @@ func (c *claims) hear(m message, now time.Time) {
 		one.dueAt = earlier(one.dueAt, later(now, one.announced.Add(defendEvery)))
 		c.reportConflict(m.vip, one, "also replies for it")
 	default:
-		// Just after starting, a node does not know its peers' MAC addresses yet. So the node reports a conflict only
-		// if the same host also answers a later probe.
+		// The host may be a peer, because a node that has just started does not know its peers' MAC addresses yet. So
+		// report a conflict only if the same host also answers a later probe.
 		if again := one.foreign == mac && now.Sub(one.heard) >= retryAfter; again {
 			c.reportConflict(m.vip, one, "has the address, so this node does not reply for it")
 		} else if one.foreign == mac && !one.reported {

@@ -203,7 +203,7 @@ func (a *Announcer) handle(r received) {
 		if a.noteTwin(r.on, r.mac) {
 			a.refresh()
 		}
-	case !slices.Contains(a.homes(r.vip), r.on): // the address has another meaning in that network
+	case !slices.Contains(a.homes(r.vip), r.on): // in that network, the address is not this VIP
 	case !r.asks:
 		a.claims.hear(r.message, time.Now())
 	case slices.Contains(a.claims.replying(), r.vip):

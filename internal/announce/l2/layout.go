@@ -38,8 +38,8 @@ func networksOf(addresses []netip.Prefix) (networks []netip.Prefix) {
 	return networks
 }
 
-// setNetworks replaces the networks of a link. If the link has no network left for an IP version, the link keeps its
-// old networks of that version. Keeping them stops VIPs from moving to other networks while an interface lacks its
+// setNetworks replaces the networks of a link. If the new list has no IPv4 network, the link keeps its old IPv4
+// networks, and likewise for IPv6. Otherwise VIPs would move to other links whenever an interface briefly lacks its
 // addresses.
 func (l *link) setNetworks(now []netip.Prefix) {
 	l.missing = false

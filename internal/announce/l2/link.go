@@ -72,7 +72,7 @@ func (l *link) close() {
 	l.frames, l.icmp, l.twin = nil, nil, nil
 }
 
-// openFrames opens a packet socket for ARP. Other packets cost nothing.
+// openFrames opens a packet socket that receives only ARP, so it adds no cost to other packets.
 func openFrames(index int) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {

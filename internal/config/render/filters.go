@@ -102,9 +102,9 @@ func (w *writer) filter(indent, place string, f public.Filter) {
 	}
 }
 
-// reference writes the name and ID of a program's filter. The cache uses that text to tell the responses of different
-// routes apart. Cached responses survive upgrades, so the ID must stay the same across builds. Therefore the ID depends
-// on the conditions of the filter's route, and never on other routes.
+// reference writes the name and ID of a program's filter. The ID must stay the same across builds, because the cache
+// uses this text to tell the responses of different routes apart, and cached responses survive upgrades. So the ID
+// depends only on the conditions of the filter's own route, and adding another route does not change it.
 func (w *writer) reference(indent, place string, f l7.Filter) {
 	f.Name = cmp.Or(f.Name, functionName(f))
 	keepFirst(w.seen, "Start", &f.Start)
@@ -136,8 +136,8 @@ type sharedFunc struct {
 }
 
 // keepFirst sets *f to nil if an earlier filter has the same function in the same field. Go cannot compare functions,
-// and reflect.Value.Pointer is the same for all closures of one literal. But a function value is a pointer to its
-// closure, and copies share that pointer, so keepFirst compares these pointers.
+// and reflect.Value.Pointer is the same for all closures of one literal. keepFirst therefore compares the addresses of
+// the closures: a function value is a pointer to its closure, and copies of the value share that pointer.
 func keepFirst[F any](seen map[sharedFunc]bool, field string, f *F) {
 	id := sharedFunc{field, *(*unsafe.Pointer)(unsafe.Pointer(f))}
 	if seen[id] {

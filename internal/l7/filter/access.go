@@ -56,7 +56,9 @@ func access(n config.Node) (l7.Filter, error) {
 		Name: "access", AddsNoRights: true, Authorizes: true,
 		Request: func(s *l7.Session) (*l7.Response, error) { return nil, check(s.Client()) },
 		Connect: func(c *l7.Conn) error {
-			if c.HasRequests { // such clients get a 403 later, and a trusted proxy may name the real client
+			// Leave HTTP connections to the check of each request. That check can send a 403, and can use the client
+			// address that a trusted proxy reports.
+			if c.HasRequests {
 				return nil
 			}
 			return check(c.Client.Addr().Unmap())

@@ -70,8 +70,8 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 	}
 	f.Identity = []string{strings.ToLower(c.Header)}
 	f.Request = func(s *l7.Session) (*l7.Response, error) {
-		// Set the header in the client's request now. This filter is Blocking, so doing it in an Upstream phase would
-		// leave the event loop a second time.
+		// Set the header in the client's request now, not in an Upstream phase. This filter is Blocking, so each
+		// additional phase would move the request off the event loop once more.
 		if res, err := a.request(s); res != nil || err != nil {
 			return res, err
 		}

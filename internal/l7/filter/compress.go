@@ -68,8 +68,8 @@ var defaultTypes = []string{"text/*", "application/json", "application/javascrip
 	"application/ld+json", "application/manifest+json", "application/problem+json", "application/rss+xml", "application/atom+xml",
 	"application/xhtml+xml", "image/svg+xml", "font/ttf", "font/otf"}
 
-// maxStreams is how many responses a route compresses at once. Beyond that, only clients with few compressed responses
-// get more, see fairshare.Counter.
+// maxStreams is how many responses a route compresses at once. At this limit, a further response is compressed only if
+// its client has few compressed responses in progress. See fairshare.Counter.
 const maxStreams = 256
 
 type compressor struct {
@@ -113,8 +113,8 @@ func (z *compressor) response(s *l7.Session, r *l7.Response) error {
 	return nil
 }
 
-// isCompressible reports whether the complete response would be compressed for a client that accepts it. It allows for
-// a 304 without a Content-Type, and for a 206, whose length covers only a part.
+// isCompressible reports whether the complete response would be compressed for a client that accepts compression. r
+// need not be complete: it may be a 304 without a Content-Type, or a 206, whose length covers only a part of the body.
 func (z *compressor) isCompressible(req *l7.Request, r *l7.Response) bool {
 	length := r.Length
 	if r.Body != nil {

@@ -9,7 +9,8 @@ import (
 )
 
 // backendTags restores the backend's entity tags in conditional requests. Compression turns the backend's ETag "1" into
-// W/"1". If-Match compares strongly (RFC 9110, section 13.1.1), so without this every update would get a 412.
+// the weak W/"1", which the client then sends in If-Match. A weak tag never satisfies If-Match (RFC 9110, section
+// 13.1.1), so every update would get a 412 if the W/ were not removed.
 //
 // Some backends send weak tags themselves and expect them in If-Match, as FHIR and OData specify. So a tag in If-Match
 // stays weak in two cases: the route's backends have never sent a strong tag, or they have recently sent this weak tag.
@@ -48,8 +49,9 @@ func (b *backendTags) isOwn(tag string) bool {
 	return e.Load() == hash || b.sentWeak.Load() && !b.sentStrong.Load()
 }
 
-// restore is the Request phase. It edits If-Match, and WebDAV's If (RFC 4918, section 10.4). It leaves range requests
-// alone, so that their condition fails. If it succeeded, the client would append uncompressed bytes to compressed ones.
+// restore is the Request phase. It edits If-Match, and WebDAV's If (RFC 4918, section 10.4). In range requests it
+// leaves the tags weak on purpose, so that the condition fails. Ranges are not compressed, so a client that resumes a
+// compressed download would otherwise append uncompressed bytes to it.
 func (b *backendTags) restore(s *l7.Session) (*l7.Response, error) {
 	h := s.Request.Header
 	for i := range h {

@@ -34,7 +34,7 @@ var All = declareAll(map[string]stock.Builder{
 })
 
 // declareAll sets the flags that all stock filters share. Borrows is set because they keep no string from a request.
-// Cacheable is set because every stock filter that guards a route says so with Authorizes.
+// Cacheable is safe to set for all of them, because those that restrict access to a route also set Authorizes.
 func declareAll(all map[string]stock.Builder) map[string]stock.Builder {
 	for name, build := range all {
 		all[name] = func(n config.Node) (l7.Filter, error) {

@@ -99,8 +99,8 @@ func (g *gateway) compileHeaders(n config.Node) error {
 	return nil
 }
 
-// compileSignIn compiles the host and the target separately, so that a value from a crafted link cannot choose the site
-// to redirect to.
+// compileSignIn compiles the sign_in setting. It compiles the host and the target as separate templates, so that a
+// placeholder in the target cannot change the host. Otherwise a crafted link could redirect users to another site.
 func (g *gateway) compileSignIn(n config.Node) (err error) {
 	text, p := g.settings.SignIn, &g.signIn
 	if text == "" {
@@ -125,9 +125,9 @@ func (g *gateway) compileSignIn(n config.Node) (err error) {
 	return nil
 }
 
-// namedValues returns a key template for each header, parameter and cookie that text refers to. Expanding such a key
-// fails if a request repeats the name with a different value, because the gateway would check the first value and the
-// backend might use the last.
+// namedValues returns a key template for each header, parameter and cookie that text refers to. The templates serve as
+// a check: expanding one fails if the request repeats the name with a different value. Such a request is unsafe,
+// because the gateway would check the first value and the backend might use the last.
 func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
 	for _, v := range text.Values() {
 		if v.Kind == placeholder.Header || v.Kind == placeholder.Parameter || v.Kind == placeholder.Cookie {
@@ -176,8 +176,9 @@ var notForwarded = []string{
 	"sec-websocket-key", "sec-websocket-version", "sec-websocket-extensions", "sec-websocket-protocol",
 }
 
-// otherURLs lists further fields from which gateways read the method or a part of the URL. They cannot be relied on: a
-// trusted proxy may pass on its client's values, which played no part in selecting the route.
+// otherURLs lists further fields from which gateways read the method or a part of the URL. A gateway must not decide by
+// these fields. Even a trusted proxy may pass on values that its client chose, and they can name a URL other than the
+// one that selected the route.
 var otherURLs = []string{
 	"forwarded", "x-forwarded-method", "x-forwarded-host", "x-forwarded-uri", "x-forwarded-url", "x-forwarded-path", "x-forwarded-prefix",
 	"x-original-method", "x-original-host", "x-original-uri", "x-original-url", "x-rewrite-url",
@@ -318,8 +319,8 @@ func isListed(names []string, f l7.Field) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(f.Name, name) })
 }
 
-// keyOf returns the key of a request in the cache: a digest of the data that the gateway gets. Any
-// field can be a credential, such as X-Api-Key.
+// keyOf returns the key of a request in the cache: a digest of the data that the gateway gets. The digest covers the
+// header fields too, because any of them can be a credential, such as X-Api-Key.
 func keyOf(s *l7.Session, asked string, header l7.Header) [32]byte {
 	h := sha256.New()
 	add := func(text string) {
@@ -357,7 +358,7 @@ type allowance struct {
 	token  string // the full token, because different tokens can have the same key
 }
 
-// size returns the length of its texts, in bytes.
+// size returns the total length of the allowance's strings, in bytes.
 func (x allowance) size() int {
 	n := len(x.token)
 	for _, f := range x.fields {

@@ -148,7 +148,8 @@ func overwritten(e *edits) httpfield.Globs {
 }
 
 // proxyFields returns the fields that are set to the client's address or to details of its TLS connection. It leaves
-// out fields that also copy a header, because "{header.x-id|client}" accepts the client's value on purpose.
+// out fields whose value may also come from a request header. For example, "{header.x-id|client}" accepts the client's
+// value on purpose.
 func (c *editList) proxyFields() (names []string) {
 	for _, t := range c.set {
 		describes, copies := false, false

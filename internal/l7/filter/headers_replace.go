@@ -41,8 +41,9 @@ func (r *replacer) apply(h *l7.Header) {
 	*h = kept
 }
 
-// replace returns the new value. If a URL becomes a path, it makes sure that the path stays on the same host. For
-// example, removing the origin from the client-chosen http://app//other.example must not redirect to //other.example.
+// replace returns the new value. If a rule turns a URL into a path, replace makes sure that browsers do not read the
+// path as another host. For example, removing the origin from http://app//other.example would leave //other.example,
+// which redirects to another site.
 func (r *replacer) replace(old string) string {
 	value := strings.Trim(r.pattern.ReplaceAllString(old, r.to), " \t")
 	if r.isURL && strings.HasPrefix(value, "/") && !strings.HasPrefix(old, "//") {

@@ -211,8 +211,9 @@ func (v *tokenVerifier) verify(t *bearerToken, set *keySet, keyOf jwt.Keyfunc) {
 	t.valid = t.err == nil
 }
 
-// tokenSeed is the secret seed for hashing verified tokens. A token is compared only with one that has the same 64-bit
-// hash, so a client cannot guess another client's token from the timing of comparisons.
+// tokenSeed is the secret seed for hashing verified tokens. A request's token is compared with a cached token only if
+// their 64-bit hashes are equal. So a client cannot guess a cached token byte by byte from the time that comparisons
+// take.
 var tokenSeed = maphash.MakeSeed()
 
 // fieldsOf verifies a token and returns the fields that the backend gets.

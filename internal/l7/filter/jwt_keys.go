@@ -118,8 +118,8 @@ func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 	return k.arrival
 }
 
-// maxAwaiting is how many requests of a route may wait for keys. Beyond that, only clients with few waiting requests
-// may add more.
+// maxAwaiting is how many requests of a route may wait for keys. At this limit, a further request may wait only if its
+// client has few requests waiting.
 const maxAwaiting = 64
 
 // await waits for a result of fetch, off the loop.

@@ -202,8 +202,8 @@ func limitKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
 }
 
 // templateKey returns the keyFunc for a text with placeholders. Addresses and headers are treated as with `client` and
-// `header:NAME`. Each alternative has its own keys. For example, with {query.key|client}, sending someone's address as
-// the parameter does not use up their limit.
+// `header:NAME`. Equal values from different alternatives get different keys. For example, with {query.key|client}, a
+// request for ?key=192.0.2.1 does not use up the limit of the client at 192.0.2.1.
 func templateKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
 	t, err := n.Template(by, placeholder.Use{Into: placeholder.Key})
 	if err != nil {

@@ -67,7 +67,8 @@ func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
 	if w.settings.Regex != "" {
 		prefix, to = withoutCommonEnd(u.path, u.newPath)
 	}
-	// A backend that is configured with its public prefix writes /app/login although it gets /login.
+	// Some backends know their public prefix, and already write URLs as clients see them. For example, such a backend
+	// writes /app/login although its requests are for /login.
 	if isBelow(prefix, to) && isBelow(path, prefix) && !isBelow(u.newPath, prefix) {
 		return path, true
 	}
@@ -84,9 +85,9 @@ func (w *rewriter) reverse(u *rewritten, path string) (string, bool) {
 	return public, w.settings.Regex == "" || w.forward(u, public) == path
 }
 
-// withoutCommonEnd removes the trailing segments that two paths share. A regex cannot be inverted, but most just
-// replace the beginning of a path, and this recovers that replacement from one request. For example, /shop/a/b and
-// /v2/a/b give /shop and /v2.
+// withoutCommonEnd removes the trailing segments that two paths share. It serves to undo a regex rewrite, which cannot
+// be inverted in general. But most regexes just replace the beginning of a path, and comparing the path before and
+// after the rewrite reveals that replacement. For example, /shop/a/b and /v2/a/b give /shop and /v2.
 func withoutCommonEnd(a, b string) (string, string) {
 	for {
 		i, j := strings.LastIndexByte(a, '/'), strings.LastIndexByte(b, '/')

@@ -9,8 +9,8 @@ import (
 )
 
 // slowSlots limits a process's expensive calculations outside the loop (bcrypt, and signatures with large keys) to half
-// of the cores. The other half remains for requests. The queue is fair, so each client that sends wrong credentials
-// delays a valid request by only one calculation.
+// of the cores. The other half remains for requests. Waiting clients take turns. So a client that sends many wrong
+// passwords delays another client's request by only one calculation.
 var slowSlots = fairshare.NewGate(max(1, cpuquota.CPUs()/2), maxWaiting)
 
 // maxWaiting limits the requests that wait for slowSlots. When it is reached, the client with the most waiting requests

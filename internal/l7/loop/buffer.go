@@ -38,8 +38,8 @@ func (l *Loop) Recycle(b []byte) {
 	}
 }
 
-// Append appends p to b, which is nil or a buffer of this loop. If the capacity is too
-// small, it moves to a larger buffer and recycles b.
+// Append appends p to b, which is nil or a buffer of this loop. If b is too small, Append moves the content to a larger
+// buffer and recycles b.
 func (l *Loop) Append(b, p []byte) []byte { return append(l.Grow(b, len(p)), p...) }
 
 // Grow is like Append but adds no bytes. The result has capacity for n more.

@@ -18,16 +18,16 @@ var ErrSlow = errors.New("peer reads too slowly")
 const (
 	// stallTimeout is how long a write may be blocked without progress.
 	stallTimeout = 30 * time.Second
-	// directWrite is the size from which a write goes straight to the kernel. Smaller writes are copied into a buffer,
-	// which is sent at the end of the turn or when it exceeds maxCollected. The threshold is just above 16 KiB so that
-	// HTTP/2 frames, of which one read brings many, are collected too.
+	// directWrite is the size from which a write goes straight to the kernel. Smaller writes are collected in a buffer,
+	// which is sent at the end of the turn or when it exceeds maxCollected. The threshold is just above 16 KiB, the
+	// usual size of an HTTP/2 frame. One read can yield many such frames, and they should be forwarded with one write.
 	directWrite  = 16<<10 + 1
 	maxCollected = 64 << 10
 	// writableMark is a threshold in bytes. If the buffered output has exceeded it, the user gets Writable once all of
 	// that output is written.
 	writableMark = 32 << 10
-	// firstRead is the size of a connection's first read. The size doubles after each full read. It starts small
-	// because the bytes have to be buffered if their destination is slow.
+	// firstRead is the size of a connection's first read. The size doubles after each full read. Reads start small
+	// because the receiver of the bytes may be slow, and then everything that was read has to be buffered.
 	firstRead = 16 << 10
 )
 
@@ -73,7 +73,7 @@ type Conn struct {
 	shutdownPending bool
 	closePending    bool // close after all output; the user is not called any more
 	closed          bool
-	deregistered    bool // epoll does not watch the descriptor
+	deregistered    bool // epoll no longer watches the descriptor
 	watched         bool
 	origin          origin
 	splices         uint8 // how many of the next reads may be splices
@@ -150,10 +150,12 @@ func (c *Conn) readable(events uint32) {
 	}
 }
 
-// hangUp handles a connection that no longer works in either direction. There may still be unread input, for example
-// after both sides have sent FIN, after a Unix socket was closed, or if a backend sent a response before it reset the
-// connection. A paused user gets that input after Resume. Until then the socket is removed from epoll, because epoll
-// would report the hang-up in every turn.
+// hangUp handles a connection that no longer works in either direction. There may still be unread input. For example, a
+// backend may have sent a response before it reset the connection. Input can also remain after both sides have sent
+// FIN, or after a Unix socket was closed.
+//
+// A paused user gets that input after Resume. Until then the socket is removed from epoll, because epoll would report
+// the hang-up in every turn.
 func (c *Conn) hangUp() {
 	err := c.socketError()
 	switch unread := c.paused && !c.finReceived && !c.closePending; {
@@ -255,8 +257,8 @@ func (c *Conn) setInterest(want uint16) {
 	_ = c.loop.control(unix.EPOLL_CTL_MOD, int(c.fd), uint32(want), c.index, c.generation)
 }
 
-// Pause stops calls of Received. It makes no system call unless input arrives during the pause. Afterwards reads start
-// small again, because a pause means that the input's destination is slow.
+// Pause stops calls of Received. It makes no system call unless input arrives during the pause. A pause means that the
+// input's destination is slow, so reads start small again after it.
 func (c *Conn) Pause() {
 	c.paused = true
 	c.SetReadSize(0)
@@ -280,8 +282,9 @@ func (c *Conn) Resume() {
 	}
 }
 
-// Watch makes the loop call the user's Watched method instead of reading. An idle connection that another thread may
-// Steal needs this, because only the user knows whether it still owns the connection.
+// Watch makes the loop call the user's Watched method instead of reading. Use it for an idle connection that another
+// thread may take with Steal. The loop must not read from a stolen connection, and only the user knows whether it was
+// stolen.
 func (c *Conn) Watch(on bool) { c.watched = on }
 
 // Close closes the connection now and drops unsent output.

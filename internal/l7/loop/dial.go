@@ -34,8 +34,8 @@ type Remote struct {
 	KeepAlive bool           // the connection may be silent for long
 	Path      string         // the path of a Unix socket
 	From      netip.Addr     // the local address; if it is invalid, the kernel selects one
-	// Priority starts the connection even if kernel TCP memory is short. It is for clients that have proved that they
-	// read their responses.
+	// Priority starts the connection even if kernel TCP memory is short. Set it when dialling on behalf of a client
+	// that is known to read its responses.
 	Priority bool
 }
 
@@ -152,8 +152,8 @@ func (r Remote) second() Remote {
 	return r
 }
 
-// bindFrom binds fd to a local address. connect selects the port later, when it knows the
-// remote address, so each remote address has the full range of ports.
+// bindFrom binds fd to a local address, but leaves the choice of the port to connect. Since connect knows the remote
+// address, it can use the same local port again for each different remote address.
 func bindFrom(fd int, from netip.Addr) error {
 	_, sa := sockaddr(netip.AddrPortFrom(from, 0), "")
 	_ = unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_BIND_ADDRESS_NO_PORT, 1) // without it bind would reserve a port

@@ -17,10 +17,10 @@ const (
 	idlePause = 2 * time.Second
 )
 
-// sleepIdle replaces sleep for a loop that only runs timers, to save CPU time. After each blocking system call, the Go
-// runtime's monitor thread polls 60 times before it takes the processor away. With sleep, every timer would cost that
-// much. So here another goroutine makes a single blocking call, which lasts until the next event. The loop waits for
-// that goroutine or for a runtime timer.
+// sleepIdle replaces sleep for a loop that only runs timers, to save CPU time. Each blocking system call is costly,
+// because the Go runtime's monitor thread polls 60 times before it takes the processor away. sleep makes one such call
+// for every timer. sleepIdle instead lets another goroutine make a single blocking call, which lasts until the next
+// event. The loop waits for that goroutine or for a runtime timer.
 func (l *Loop) sleepIdle(timeout time.Duration) (int, error) {
 	l.idleSince.Store(int64(l.lastEvent))
 	l.idle.Store(true)

@@ -22,9 +22,11 @@ func KeepAlive(fd int) {
 const UnackedLimit = time.Minute
 
 // LimitUnacked makes the kernel end the connection once data has stayed unacknowledged for limit, instead of the
-// default 15 minutes. Keep-alive does not cover this case, because it pauses while data is unacknowledged. Call it
-// periodically. It sets TCP_USER_TIMEOUT only during retransmissions, because that option would also end a connection
-// to a live peer that is not reading.
+// default 15 minutes. Keep-alive does not cover this case, because the kernel sends no probes while data is
+// unacknowledged.
+//
+// Call LimitUnacked periodically, because it sets TCP_USER_TIMEOUT only while the kernel is retransmitting. If that
+// option were always set, it would also end a connection to a live peer that is merely not reading.
 func (c *Conn) LimitUnacked(limit time.Duration) {
 	if c.closed || c.loop == nil || c.origin == connecting {
 		return

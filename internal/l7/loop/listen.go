@@ -53,8 +53,8 @@ func (l *Loop) Listen(fd int, a Acceptor) (*Listener, error) {
 	return ln, nil
 }
 
-// Close stops accepting. It removes the socket from epoll explicitly, because the socket
-// may be open in another process, and closing only this descriptor would not remove it.
+// Close stops accepting. It removes the socket from epoll explicitly. Closing the descriptor would not do that while
+// the socket is still open in another process.
 func (ln *Listener) Close() {
 	if ln.closed {
 		return

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// MaxIO bounds one read, in bytes, because the garbage collector cannot stop the world while a raw system call is
-	// copying.
+	// MaxIO is the maximum size of one read, in bytes. Reads must be short, because the garbage collector has to wait
+	// for a raw system call to return before it can stop the world.
 	MaxIO = 256 << 10
 	// maxWrite bounds one write. It fits the largest read plus HTTP and TLS framing.
 	maxWrite = MaxIO + 8<<10
@@ -36,8 +36,8 @@ const (
 	// pollTime is how long a wait first blocks without informing the Go scheduler. Most waits in a busy loop are
 	// shorter than this. During a longer wait, the processor must be freed for other goroutines.
 	pollTime = time.Millisecond
-	// maxSleep bounds a wait. LastTurn treats a sleeping loop as healthy, so this also bounds how long a loop that
-	// fails to wake up goes unnoticed.
+	// maxSleep bounds a wait. LastTurn treats a sleeping loop as healthy until its wait should have ended. So a loop
+	// that fails to wake up goes unnoticed for at most this long.
 	maxSleep = 2 * time.Second
 	// slowTurn is the duration from which a turn counts as slow.
 	slowTurn = 10 * time.Millisecond
@@ -118,8 +118,9 @@ type target interface{ ready(events uint32) }
 // Runner is work for the end of a turn; see Loop.Later.
 type Runner interface{ RunLater() }
 
-// epoch is the zero time of all loops, so that their times are comparable. It is a multiple of idlePause on the
-// wall clock, so that the timers of SetPeriodic share their wake-ups with those of package pace.
+// epoch is the zero time of all loops, so that their times are comparable. It is a multiple of idlePause on the wall
+// clock. The timers of SetPeriodic therefore fire at the same moments as the timers of package pace, and the process
+// wakes up only once for both.
 var epoch = func() time.Time {
 	now := time.Now()
 	return now.Add(-time.Duration(now.UnixNano()) % idlePause)
@@ -233,8 +234,8 @@ func (l *Loop) tick() {
 	}
 }
 
-// readWall reads the wall clock again. It can drift from the monotonic clock, because it may be set at any time, and it
-// advances while a virtual machine is suspended.
+// readWall reads the wall clock again. The wall clock can drift from the monotonic clock: it may be set at any time,
+// and it advances while a virtual machine is suspended.
 func (l *Loop) readWall() {
 	l.wall = time.Now()
 	l.wallAt = l.wall.Sub(l.start)

@@ -13,8 +13,8 @@ import (
 var ErrMemoryPressure = errors.New("peer is not reading, and kernel TCP memory is short")
 
 // All sockets of a host share the kernel's memory for TCP. When that memory is used up, the kernel drops segments of
-// any connection. A peer that requests a large response and reads nothing occupies up to 3 MiB, most of it in the
-// socket of a backend on the same host. The peer has to send only a single packet for that.
+// any connection. With a single packet, a peer can request a large response and then read nothing. The unread response
+// occupies up to 3 MiB, most of it in the backend's socket if the backend runs on the same host.
 //
 // So if a loop has many stalled connections and kernel memory is short, it closes some of
 // them before stallTimeout. Meanwhile it also begins new connections to backends slowly,
@@ -25,9 +25,11 @@ const (
 	stalledAfter       = 100 * time.Millisecond // time without progress from which a peer counts as stalled
 	closeAfterModerate = time.Second            // time without progress before a connection is closed
 	closeAfterHigh     = 250 * time.Millisecond // the same, while the kernel is about to drop segments
-	minClosed          = 16                     // one check may close this many, or a quarter or half of the blocked ones if that is more
-	kernelReadInterval = time.Millisecond       // the minimum time between two reads of the kernel's memory use
-	recentPeriod       = 5 * time.Second        // how long pressureRecent lasts after a shortage
+	// minClosed is how many connections one check may always close. The check may close a quarter or half of the
+	// blocked connections if that is more.
+	minClosed          = 16
+	kernelReadInterval = time.Millisecond // the minimum time between two reads of the kernel's memory use
+	recentPeriod       = 5 * time.Second  // how long pressureRecent lasts after a shortage
 )
 
 // dialIntervals gives the minimum time between two new backend connections at each pressure level.

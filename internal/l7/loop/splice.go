@@ -12,8 +12,8 @@ const (
 	// spliceFrom is a threshold: after a read of at least this size, the next input is spliced. For smaller reads,
 	// copying costs less than using the pipe.
 	spliceFrom = 16 << 10
-	// splicesAhead is how many small reads in a row end the splicing. One is not enough, because a long message often
-	// ends with a small read.
+	// splicesAhead is how many small reads in a row end the splicing. A single small read does not end it, because the
+	// last piece of a long message is often small.
 	splicesAhead = 3
 	// pipeRetry is how long a loop falls back to copying after it has failed to get a pipe.
 	pipeRetry = 10 * time.Second
@@ -30,8 +30,8 @@ type splicer interface {
 }
 
 // splice forwards up to span bytes of input to the user's target, and returns how many it forwarded. If it returns 0
-// without an error, the caller must do a normal read. That is because splice(2) stops at urgent data, and reports it in
-// the same way as a FIN or an empty socket.
+// without an error, the caller must do a normal read. The reason is that splice(2) also stops at TCP urgent data, and
+// only a read can tell that case from a FIN or an empty socket.
 func (c *Conn) splice(span int) (int, error) {
 	user, ok := c.user.(splicer)
 	if !ok {
@@ -73,8 +73,8 @@ func (c *Conn) writePipe(n int) {
 		c.stopWriting(errno)
 		return
 	}
-	// Write the rest at once. A short splice may have consumed the error of a RST, and a read would then mistake the
-	// RST for a FIN. A write fails again, and so reveals the error.
+	// Write the rest at once, to detect a RST. The kernel reports a RST's error only once, and a short splice may have
+	// consumed it. A read would then mistake the RST for a FIN, whereas a write still fails.
 	c.write(rest, true)
 }
 
@@ -94,8 +94,8 @@ type pipe struct {
 	retryAt time.Duration
 }
 
-// open creates the pipe on first use, and reports whether one is available. It rejects a small pipe: a Unix user above
-// fs.pipe-user-pages-soft gets only 8 KiB pipes, which are slower than copying.
+// open creates the pipe on first use, and reports whether one is available. It rejects a small pipe, which is slower
+// than copying. The kernel creates pipes of only 8 KiB once a Unix user has exceeded fs.pipe-user-pages-soft.
 func (p *pipe) open(now time.Duration) bool {
 	if p.isOpen || now < p.retryAt {
 		return p.isOpen

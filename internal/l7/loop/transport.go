@@ -33,8 +33,9 @@ type Transport interface {
 	HasInput() bool
 	// Room returns how many more bytes the kernel is likely to accept.
 	Room() int
-	// Pace returns how many bytes to write next, so that few wait unsent in the kernel. If it returns 0, the user will
-	// get Writable later. It is meant for accepted connections whose user can reorder its output.
+	// Pace returns how many bytes to write next, so that few bytes wait unsent in the kernel. If it returns 0, the user
+	// will get Writable later. Pace is meant for accepted connections whose user can reorder its output, because bytes
+	// that the kernel holds can no longer be reordered.
 	Pace() int
 	// AwaitWritable makes the transport Blocked until the kernel needs more output, which may be in the next turn.
 	AwaitWritable()
@@ -60,9 +61,9 @@ type Transport interface {
 
 var _ Transport = (*Conn)(nil)
 
-// IdleLeft is called when an idle timeout, measured from the last write to t, has expired. It returns how much of the
-// timeout is really left, given that the peer may still have been reading from the socket's buffer. A blocked transport
-// is never idle, because it has its own timeout.
+// IdleLeft returns how much of an idle timeout is really left. Call it when the timeout has passed since the last write
+// to t. Some time may be left because the kernel keeps sending buffered output to a slow peer after that write. A
+// blocked transport is never idle, because it has its own timeout.
 func IdleLeft(t Transport, timeout time.Duration) time.Duration {
 	if t.Blocked() {
 		return timeout

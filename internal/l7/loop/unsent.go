@@ -15,9 +15,10 @@ const maxUnsent = 128 << 10
 // accepts. Without it a peer that does not read costs the kernel megabytes.
 func LimitUnsent(listener int) { limitUnsent(listener, maxUnsent) }
 
-// maxUnsentFile returns the limit on unsent bytes while SendFile sends. It is higher than maxUnsent, because the kernel
-// then buffers no copies, and fewer wake-ups save CPU time. The bytes still count as TCP memory, so only a few blocked
-// connections get the whole send buffer (4 MiB by default).
+// maxUnsentFile returns the limit on unsent bytes while SendFile sends. A high limit saves wake-ups, and so CPU time.
+// The limit can exceed maxUnsent because the kernel refers to the file's pages instead of copying them. Those pages
+// still count as TCP memory, so the limit is the whole send buffer (4 MiB by default) only while few connections are
+// blocked.
 func (l *Loop) maxUnsentFile() int {
 	if len(l.memoryPressure.blocked) < minBlocked {
 		return 8 << 20
@@ -124,8 +125,9 @@ func (c *Conn) Pace() int {
 		c.rate.doublings = doublings
 		limitUnsent(int(c.fd), c.rate.limit())
 	}
-	// Enforce a low limit here. The kernel would exceed it, because it always fills its last buffer of up to 64 KiB.
-	// Compare with half of the limit, because the kernel reports a socket as writable below that.
+	// Enforce a low limit here instead of relying on the kernel, which always fills its last buffer of up to 64 KiB and
+	// so exceeds the limit. Compare with half of the limit, because the kernel reports the socket as writable once
+	// fewer bytes than that are unsent.
 	if c.rate.doublings < 0 && int(info.Notsent_bytes)+c.Buffered() >= c.rate.limit()/2 {
 		c.block()
 		return 0
@@ -133,8 +135,8 @@ func (c *Conn) Pace() int {
 	return c.rate.limit()
 }
 
-// pacedDoublings selects a limit of about what the kernel sends in 4 to 8 ms. If the peer is slower than the network,
-// the peer's window is the bound.
+// pacedDoublings selects a limit of about what the kernel sends in 4 to 8 ms. If the peer reads more slowly than the
+// network delivers, the peer's receive window bounds the limit instead.
 func pacedDoublings(info *unix.TCPInfo) int8 {
 	soon := min(info.Pacing_rate/125, uint64(info.Snd_wnd), maxUnsent)
 	return int8(bits.Len64(soon/(2*MinUnsent))) - maxHalvings

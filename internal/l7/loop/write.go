@@ -157,8 +157,8 @@ func (c *Conn) flush() {
 	c.flushed()
 }
 
-// SendFile sends n bytes of a file from this offset without copying them. The kernel refers to the file's pages until
-// the peer has acknowledged them, so the caller must not change them.
+// SendFile sends n bytes of a file from this offset without copying them. The caller must not change that part of the
+// file, because the kernel refers to its pages until the peer has acknowledged the bytes.
 //
 // It returns how many bytes the kernel accepted. If the kernel accepts no more for now, Blocked is true and the user
 // gets Writable later. If SendFile returns 0 and Blocked is false, the caller must use Write, which also handles a
@@ -271,7 +271,9 @@ func (c *Conn) flushed() {
 		c.releaseStall()
 		c.setInterest(c.interest &^ unix.EPOLLOUT)
 	}
-	if c.shutdownPending { // needed before Close too, which would discard held-back output if there is unread input
+	// Shut down even if Close follows. The kernel may be holding back the last segment, and Close alone would discard
+	// that segment if there is unread input.
+	if c.shutdownPending {
 		rawShutdown(int(c.fd))
 	}
 	if c.closePending {
@@ -360,9 +362,9 @@ func (c *Conn) HasInput() bool {
 // Written returns how many bytes the kernel has accepted since the connection began.
 func (c *Conn) Written() uint64 { return c.written }
 
-// ReadByPeer returns how many of the written bytes the peer may have read. Call it with the error that Ended reported
-// for a TCP connection. A FIN acknowledges everything that the peer had received, so the peer cannot have read more. A
-// RST acknowledges nothing, so the peer may have read everything.
+// ReadByPeer returns an upper bound on how many of the written bytes the peer has read. Call it with the error that
+// Ended reported for a TCP connection. A FIN acknowledges everything that the peer had received, so after a FIN the
+// bound is the acknowledged bytes. A RST carries no such information, so after a RST the bound is all written bytes.
 func (c *Conn) ReadByPeer(err error) uint64 {
 	if err == io.EOF || errors.Is(err, unix.EPIPE) {
 		return c.acked()

@@ -18,7 +18,8 @@ func (p *Proxy) PurgeCache(ctx context.Context, c api.CachePurge) error {
 }
 
 // PurgesRecorded reports, after PurgeCache, whether the cache's disks have recorded the purge. A disk that is out of
-// use misses it, and would bring the removed responses back after the host restarts.
+// use does not record the purge. After the host restarts, the cache would serve the purged responses from that disk
+// again.
 func (p *Proxy) PurgesRecorded() bool { return p.cache.PurgesRecorded() }
 
 // ExplainCache returns what a request would get from the cache at this moment, and the responses stored for its URL. It

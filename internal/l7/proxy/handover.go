@@ -22,8 +22,8 @@ func DecodeHandover(text []byte, fds []int) (h *Handover, sockets int, err error
 }
 
 // Export hands over the open connections by calling give for each group, as soon as that group can move. reads is the
-// set of formats that the receiver understands. While reads is 0, nothing is exported, but a drain still spares the
-// connections. give runs on the loops, must not block, and takes ownership of the sockets.
+// set of formats that the receiver understands. While reads is 0, nothing is exported yet, but a drain already leaves
+// the connections open for a later export. give runs on the loops, must not block, and takes ownership of the sockets.
 //
 // The caller must call Transferred or Reclaim for each group. Until then the group counts as open. Exporting pauses
 // while 64 sockets or 4 MiB are waiting for such a call, and the remaining connections are still served here. Calling

@@ -9,9 +9,9 @@ import (
 // StartTimeout bounds the total time for all Start functions in one configuration.
 const StartTimeout = 30 * time.Second
 
-// start runs Options.Start if there is no configuration yet, and then the Start functions of the new filters in s.
-// After a success, the context passed to these functions is not cancelled, because client libraries for databases and
-// identity providers often keep using it.
+// start runs Options.Start if there is no configuration yet, and then the Start functions of the new filters in s. If
+// they succeed, their context stays valid, because client libraries for databases and identity providers often keep
+// using it.
 func (p *Proxy) start(s *Snapshot) (err error) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	limit := time.AfterFunc(StartTimeout, func() { cancel(fmt.Errorf("it did not return within %v", StartTimeout)) })

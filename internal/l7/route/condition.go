@@ -26,10 +26,10 @@ type listenerMatcher struct {
 	config *config.Match
 }
 
-// Applies reports whether a filter runs for a request. If the request's readings disagree, Applies takes the safe
-// choice: a guard runs, and a cache does not. For any other filter there is no safe choice, because the filter may
-// either add or remove rights. Applies then returns an error, as Select does.
-// or remove rights. The request then gets an error, as it would from Select.
+// Applies reports whether a filter runs for a request. The condition may hold for only some of the ways in which
+// backends interpret the request (its readings). Applies then takes the safe choice: a filter that rejects clients
+// runs, and a cache does not. Any other filter may either add or remove rights, so there is no safe choice. For such a
+// filter Applies returns an error, as Select does.
 func (c *Condition) Applies(r *Readings) (bool, error) {
 	if method := r.session.Request.Method; c.role.Has(config.Caches) && method != "GET" && method != "HEAD" {
 		return true, nil // the cache stores nothing for this request, but must invalidate other clients' responses
@@ -143,7 +143,8 @@ func (r *Readings) agree(c *Condition, want bool) bool {
 	return true
 }
 
-// holdsForOtherValues is the equivalent of Table.withValueReadings for a condition.
+// holdsForOtherValues reports whether c also evaluates to want for the other readings of repeated values.
+// Table.withValueReadings makes the same check for routes.
 func (c *Condition) holdsForOtherValues(k *lookup, want bool) bool {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
 	if !k.repeats && !k.spellings && !semicolons {

@@ -134,8 +134,8 @@ func (s *search) group(g *routeGroup) {
 		s.list(g.routes)
 		return
 	}
-	// If a request repeats a field or a parameter, the same routes are compared again. To bound that work, fall back to
-	// a linear search once the comparisons exceed the size of the group.
+	// A request that repeats a field or a parameter makes the search compare the same routes again. To bound that work,
+	// fall back to a linear search after more comparisons than the group has routes.
 	r, left := s.session.Request, len(g.routes)
 	left -= s.list(g.byCondition[condition{}])
 	left -= s.list(g.byCondition[conditionOf(byMethod, r.Method, "")])

@@ -115,9 +115,9 @@ func (x *Table) strictest(first *Rule, k lookup, unambiguous, normalize bool) (r
 	return route, nil
 }
 
-// withValueReadings compares route with the routes for the other readings of repeated values. It returns the strictest
-// route, or nil if none covers all the others. The caller must already have looked up k, because the lookup records in
-// k whether values repeat.
+// withValueReadings handles repeated values, as in ?a=1&a=2, of which some backends read the first and others the last.
+// It compares route with the route for each such reading. It returns the strictest route, or nil if none covers all the
+// others. The caller must already have looked up k, because the lookup records in k whether values repeat.
 func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	semicolons := strings.Contains(k.session.Request.Query(), ";")
 	if !x.matchesValues || !k.repeats && !k.spellings && !semicolons { // all readings agree

@@ -274,8 +274,8 @@ func (s *search) host(h *hostRoutes) {
 	}
 }
 
-// regexps searches the routes with regular expressions. It runs an expression only if one of that expression's routes
-// comes before the best match so far.
+// regexps searches the routes with regular expressions. It skips an expression whose routes all come after the best
+// match so far, because they cannot win.
 func (s *search) regexps(x *regexpRoutes) {
 	candidates := x.set.Search(s.path)
 	for i := candidates.Next(); i >= 0; i = candidates.Next() {

@@ -31,8 +31,9 @@ const (
 	lastValue                    // PHP, Rails and Django
 )
 
-// otherReadings lists all readings except the zero value, which selects the route. The readings with spellings set come
-// last, because they are needed only if a misspelt name was found, and any earlier reading may find such a name.
+// otherReadings lists all readings except the zero value, which selects the route. The readings with spellings set are
+// needed only if the request has a misspelt name. They come last, because any of the other readings may be the first to
+// find such a name.
 var otherReadings = func() (all []valueReading) {
 	for _, spellings := range [...]bool{false, true} {
 		for _, uses := range [...]occurrence{anyValue, firstValue, lastValue} {

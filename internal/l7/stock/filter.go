@@ -34,7 +34,7 @@ type Extras struct {
 	Copies []string
 
 	// ChecksAuthorization declares that the filter passes a request only after verifying or replacing the Authorization
-	// field. So that field reaches the filter even if Identity names the field.
+	// field. The proxy then leaves that field in the request for the filter, even if Identity names it.
 	ChecksAuthorization bool
 
 	// PerRequest declares that the filter gives each response a different value, so the filter must precede a cache.

@@ -186,10 +186,10 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	return path
 }
 
-// named returns the first value of a header, parameter or cookie. If isKey is set, named fails unless all backends
-// would read that same value. Some backends read the last value, or accept other spellings of the name, so without this
-// check a client could escape a limit by varying the first value. For example, ?user=x1&user=bob would be counted as x1
-// but might be served as bob.
+// named returns the first value of a header, parameter or cookie. If isKey is set, as for the key of a limit, named
+// fails unless all backends would read that same value. Some backends read the last value, or accept other spellings of
+// the name. Without the check, a client could escape its limit by varying the first value. For example,
+// ?user=x1&user=bob would be counted as x1 but might be served as bob.
 func (s *Session) named(v placeholder.Value, isKey bool) (first string, err error) {
 	r, part, found := s.Request, httpfield.InHeader, false
 	switch v.Kind {
@@ -231,9 +231,9 @@ type pathMatch struct {
 	indices []int // nil if the pattern does not match
 }
 
-// group returns a capture group from the route's first matching pattern, or "" if no pattern has this group. If the
-// pattern also matches the path while the path's reserved characters are still escaped, the result keeps those escapes.
-// A result that is used as a key never keeps them.
+// group returns a capture group from the route's first matching pattern, or "" if no pattern has this group. The result
+// keeps escapes of reserved characters, such as %2F, provided that the pattern also matches the path with those
+// escapes. A result that is used as a key is always decoded.
 func (s *Session) group(name string, into placeholder.Destination) (string, error) {
 	if s.Route == nil {
 		return "", nil

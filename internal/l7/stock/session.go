@@ -98,7 +98,7 @@ func (s *Session) ShareOwner() fairshare.Client {
 }
 
 // HasDefaultBody reports whether the proxy chose the response body. That is the case for an error's default text, and
-// for the empty body of a `respond` route that configures none.
+// for a `respond` route without a configured body.
 func (s *Session) HasDefaultBody() bool {
 	return s.proxy != nil && s.proxy.HasDefaultBody()
 }

@@ -70,8 +70,8 @@ func unshared(res *l7.Response) *l7.Response {
 	return &own
 }
 
-// maxBlock bounds the memory that one short string keeps alive, in bytes. Without this bound, each key in a filter's
-// map could pin a whole 64 KiB head.
+// maxBlock bounds the memory that one short string keeps alive, in bytes. Strings are copied into shared blocks.
+// Without this bound, a short string that a filter keeps as a map key could pin a whole 64 KiB head.
 const maxBlock = 1 << 10
 
 // keep copies the strings in a session, and in req and res, which may be nil. A typical head needs one allocation.

@@ -15,9 +15,9 @@ import (
 )
 
 // FailedRequests keeps examples of one thread's recent failures, so that an operator can read their errors even if the
-// access log is off. A plain ring would hold only the last second of some scanner's requests. So the examples are
-// grouped by cause, and errors are kept apart from rejections, which any client can provoke. The methods may be called
-// concurrently.
+// access log is off. In a plain ring buffer, a scanner's requests would push out all other examples within a second. So
+// the examples are grouped by cause. Errors are also kept apart from rejections, because any client can provoke a
+// rejection. The methods may be called concurrently.
 type FailedRequests struct {
 	mu                 sync.Mutex // guards the fields below; only a report contends for it
 	errors, rejections failureGroups
@@ -89,8 +89,8 @@ func (groups *failureGroups) groupOf(route *config.Route, r *stats.FailedRequest
 	return g
 }
 
-// leastNeeded returns the group to replace: the oldest group of the most frequent type. So a scanner that gets a 404 on
-// every route replaces only other 404s.
+// leastNeeded returns the group to replace: the oldest group of the most frequent type. For example, a scanner that
+// gets a 404 on every route creates many groups, but they replace only other groups of 404s.
 func (groups failureGroups) leastNeeded() *failureGroup {
 	type tally struct {
 		of     stats.FailureType

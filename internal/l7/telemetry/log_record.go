@@ -349,10 +349,12 @@ func (b *buffer) appendFields(dst []byte, o *Record) []byte {
 		return dst
 	}
 	req, target := o.Session.Request, o.Session.Request.Target
-	req.Target = o.Redact.Text(&b.masked, target) // mask now, because the values of {query} and {query.NAME} have no "?"
+	// Mask the target before the fields are expanded. Masking finds a query by its "?", which the values of {query} and
+	// {query.NAME} lack.
+	req.Target = o.Redact.Text(&b.masked, target)
 	start, separator := len(dst), `,"fields":{"`
 	for _, t := range o.Fields {
-		if text, _ := stock.Of(o.Session).Expand(t); text != "" { // no value is unsafe in a log
+		if text, _ := stock.Of(o.Session).Expand(t); text != "" { // Expand cannot fail, because it rejects no value for a log
 			dst = appendEscaped(append(dst, separator...), t.Use.Field)
 			dst, separator = appendMember(dst, `":`, b.mask(o, text)), `,"`
 		}

@@ -14,9 +14,9 @@ type Backend struct {
 }
 
 // Batch holds one thread's counts for a few backends, so that the thread does not write to cache lines shared with
-// other threads. Its size does not depend on the number of backends. The first backend that needs a slot keeps it until
-// Reset. Other backends that map to the same slot are counted directly in their Backend. Any thread may call Flush, but
-// only the owning thread may call the other methods.
+// other threads. It has a fixed number of slots, however many backends there are. The first backend that needs a slot
+// keeps it until Reset. Other backends that map to the same slot are counted directly in their Backend. Any thread may
+// call Flush, but only the owning thread may call the other methods.
 type Batch struct {
 	owners [batchSlots]*Backend // the owning thread changes the entries under mu
 

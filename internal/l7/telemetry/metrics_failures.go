@@ -42,7 +42,7 @@ type failureKey struct {
 }
 
 // maxCauses limits the number of distinct error causes, and separately the number of rejection causes. Once half of the
-// limit is used, new causes omit their backend.
+// limit is used, new causes are recorded without their backend.
 const maxCauses = stats.MaxFailures / 2
 
 // Failed counts a request that has failed on a route, which may be nil.

@@ -20,7 +20,9 @@ const anyHost = "*"
 
 // Routed counts a request by its route, which may be nil, and by its host.
 func (t *Tally) Routed(r *stock.Route, host route.Host, o *Record) {
-	var key *config.Route // unlike r, the config outlives backend changes and keeps no pool in memory
+	// The key is the route's configuration instead of r. The configuration stays the same when backends change, and a
+	// pointer to it keeps no pool in memory.
+	var key *config.Route
 	if r != nil {
 		key = r.Config
 	}

@@ -81,7 +81,8 @@ func lengthOfValue(text string) int {
 	return len(text)
 }
 
-// isSecret compares a name without its escapes. PHP and Rails write user[password] and token[].
+// isSecret reports whether a parameter's value must be masked. It decodes the name first. It also looks at the parts of
+// names with brackets, such as user[password] and token[], which PHP and Rails use.
 func (n Redactor) isSecret(name string) bool {
 	var memory [128]byte
 	plain := memory[:0]

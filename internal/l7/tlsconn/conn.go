@@ -319,10 +319,11 @@ func (c *Conn) SetUser(u loop.User) {
 	}
 }
 
-// Write collects small pieces, which are encrypted as one record at the end of the turn. If the collected output
-// reaches the size of a record, Write encrypts the output at once and hands it to the socket. The reason is that the
-// socket calls Writable only for output in its own buffer. If large output stayed in the Conn, a caller could pause
-// because of Buffered and never get Writable.
+// Write collects small pieces, which are encrypted as one record at the end of the turn. Once the collected output
+// reaches the size of a record, Write encrypts it at once and hands it to the socket.
+//
+// Large output must not stay in the Conn. A caller that sees a large Buffered pauses until Writable, and the socket
+// calls Writable only for output in its own buffer.
 func (c *Conn) Write(p []byte) {
 	switch {
 	case c.state == tlsRenegotiating:
@@ -367,8 +368,8 @@ func (c *Conn) flushWith(p []byte, mutable bool) {
 	}
 }
 
-// recordOverhead is an upper bound on what a record adds to its plaintext. The real figures are 22 bytes in TLS 1.3, 49
-// with a KeyUpdate, 29 in TLS 1.2 with GCM, and 69 with CBC.
+// recordOverhead is an upper bound on the bytes that a record adds to its plaintext. A TLS 1.3 record adds 22 bytes, or
+// 49 together with a KeyUpdate. A TLS 1.2 record adds 29 bytes with GCM, and 69 with CBC.
 const recordOverhead = 80
 
 // maxSealed is how much plaintext is encrypted into one buffer. The size is enough for the largest read plus its

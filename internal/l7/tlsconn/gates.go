@@ -25,8 +25,8 @@ type Gates struct {
 }
 
 const (
-	// MaxWaitingHandshakes is how many new clients may wait at a gate. Beyond that, one handshake is rejected, from the
-	// client that has the most waiting.
+	// MaxWaitingHandshakes is how many handshakes of new clients may wait at a gate. If one more arrives, the client
+	// with the most waiting handshakes has one of them rejected.
 	MaxWaitingHandshakes = 1024
 	// maxGateWait is how long a new client may wait at a gate.
 	maxGateWait = 3 * time.Second
@@ -48,8 +48,9 @@ func NewGates(threads int) *Gates {
 const sessionTicket, preSharedKey = 35, 41
 
 // MayResume reports whether a handshake might resume a session, and so need no signature. With TLS 1.2 the answer can
-// be a false positive, because crypto/tls does not show whether the session ticket extension holds a ticket. That
-// matters little, because TLS 1.2 does little work before its signature.
+// be a false positive, because crypto/tls does not show whether the session ticket extension holds a ticket. A false
+// positive costs little: TLS 1.2 does little work before its signature, and the signature still has to pass the Full
+// gate.
 func MayResume(hello *tls.ClientHelloInfo) bool {
 	if slices.Contains(hello.SupportedVersions, tls.VersionTLS13) {
 		return slices.Contains(hello.Extensions, preSharedKey)
@@ -126,7 +127,8 @@ func (w *Wire) ReleaseSlot() {
 }
 
 // LimitSignature returns a copy of c that signs only while holding a slot at the Full gate, and only if the client is
-// still connected. This stops a client from jumping the queue by offering an invalid ticket.
+// still connected. Without it, a new client could avoid the Full gate by offering an invalid ticket, which admits the
+// client through the Resumed gate.
 func (w *Wire) LimitSignature(c *tls.Certificate) *tls.Certificate {
 	signer, ok := c.PrivateKey.(crypto.Signer)
 	if !ok {

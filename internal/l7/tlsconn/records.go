@@ -229,8 +229,8 @@ func (c *Conn) sealCloseNotify() {
 	c.closeSent = true
 }
 
-// Expanded key schedules would make up half of an idle connection's memory, so a timer drops them. The timer runs only
-// while there are schedules to drop.
+// The ciphers' expanded key schedules take half of an idle connection's memory. So a timer drops them, and they are
+// rebuilt for the next record. The timer runs only while there are schedules to drop.
 const (
 	// firstShrink is how long after the handshake the key schedules are first dropped, even if they are in use. Many
 	// connections go silent after one request, and a wave of them should not grow the heap.

@@ -30,8 +30,8 @@ func sessionOf(s tls.ConnectionState) session {
 }
 
 // blankState is an empty tls.ConnectionState whose ExportKeyingMaterial returns an error. On the zero value, that
-// method would panic. The state comes from a connection that permits renegotiation, because crypto/tls returns the
-// error for such connections.
+// method would panic. crypto/tls makes the method return an error on connections that permit renegotiation, so the
+// state is taken from such a connection.
 var blankState = tls.Client(nil, &tls.Config{Renegotiation: tls.RenegotiateOnceAsClient}).ConnectionState()
 
 func (d *session) state() tls.ConnectionState {
