@@ -21,9 +21,9 @@ import (
 )
 
 // Every node that has the cluster key can publish records, but only in its own name. To enforce this, each member signs
-// its records with its own signing key. Peers pin that key to the member's name when they first see the key. A MAC
-// would not do, because most records are relayed by other nodes, and a shared secret would let every receiver forge
-// records.
+// its records with its own signing key. When a peer first sees that key, it pins the key, that is, it ties the key to
+// the member's name. Signatures are used instead of a MAC because most records are relayed by other nodes. Every
+// receiver would need the MAC's secret, and could then forge records.
 //
 // The key pinned to a name can be replaced, as after a host is reinstalled, only once the name has been unused for the
 // reclaim time.
@@ -43,8 +43,8 @@ type pin struct {
 	Key []byte `json:"key"`
 	// Seq is the highest number received in signed metadata. Lower ones are replays.
 	Seq uint64 `json:"-"`
-	// Member is true unless the pinned node has left the cluster. Missed is when the local node first restarted after
-	// last hearing from the pinned node. Roster uses both fields.
+	// Member is true unless the peer has left the cluster. Missed is when this node first restarted after it last heard
+	// from the peer. Roster uses both fields.
 	Member bool      `json:"member,omitempty"`
 	Missed time.Time `json:"missed,omitzero"`
 	Life   uint64    `json:"life,omitempty"` // the pinned node's number of starts when it was last heard from
@@ -102,8 +102,8 @@ func newIdentity(file string) (*identity, error) {
 	return id, errors.Join(err, id.begin())
 }
 
-// begin saves the new number of starts before the first signature is made. It does not wait for the disk, because the
-// node can learn its highest sequence number from its peers if a power failure loses the write.
+// begin saves the new number of starts before the first signature is made. It does not wait for the write to reach the
+// disk. If a power failure loses the write, the node learns its highest sequence number from its peers.
 func (id *identity) begin() error {
 	if id.file == "" {
 		return nil
@@ -253,9 +253,9 @@ func (c *Cluster) freeFor(name string) time.Duration {
 // withoutForged filters out epochs with which one member could redirect another member's flows. A new epoch counts as
 // forged if it lists a live member at an address that differs from that member's signed metadata.
 //
-// A member may change another member's weight, or add or remove that member. This is safe because the affected member
-// corrects its own entry with the next epoch. For the same reason, this node does not check its own entry, but accepts
-// the epoch and then creates a corrected epoch.
+// An epoch is not forged if it changes another member's weight, or adds or removes that member. Such changes are safe,
+// because the affected member can correct its own entry in the next epoch. This node does the same if its own entry is
+// wrong: it accepts the epoch, and then creates a corrected epoch.
 func (c *Cluster) withoutForged(epochs []steering.Epoch) (rest []steering.Epoch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -2,13 +2,13 @@ package cluster
 
 import "github.com/cirque-lb/lb/internal/steering"
 
-// A node whose supervisor has paused stays a member for as long as the node answers heartbeats. The rule differs for an
-// isolated node, whose supervisor runs but answers no gossip, for example because of a firewall. An isolated node has
-// no way to tell its peers that it is draining or broken.
+// A node is isolated if its supervisor runs but answers no gossip, for example because of a firewall. Such a node has
+// no way to tell its peers that it is draining or broken, so the peers remove it. In contrast, a node whose supervisor
+// has merely paused stays a member for as long as it answers heartbeats.
 //
-// To the isolated node, though, its peers appear to be isolated. So only a majority may remove isolated nodes. The
-// removed nodes learn of their removal from heartbeats, and then withdraw. If there is no majority, all nodes keep
-// their rows.
+// From the isolated node's point of view, it is the peers that are isolated. To keep the two sides from removing each
+// other, only a majority may remove isolated nodes. The removed nodes learn of their removal from heartbeats, and then
+// withdraw. If there is no majority, all nodes keep their rows.
 
 // isolatedAfter is the number of rounds, 10 s in all, after which a peer counts as isolated.
 const isolatedAfter = 100
@@ -34,10 +34,12 @@ func (v *view) isMajority(includes func(peer) bool, withSelf bool) bool {
 	return 2*count > all
 }
 
-// updateExcluded marks this node as excluded if two conditions hold: it cannot gossip with a majority of the nodes, and
-// those nodes' heartbeats all carry the same view, which this node lacks. The mark then stays for as long as the
-// isolation lasts. The views are not checked again, because even the majority's views differ for a moment after every
-// change, and each such moment would clear the mark.
+// updateExcluded marks this node as excluded if two conditions hold:
+//   - The node cannot gossip with a majority of the nodes.
+//   - The heartbeats of that majority all carry the same view, and this node has a different view.
+//
+// The mark then stays for as long as the isolation lasts, without another check of the views. After every change, the
+// views within the majority differ for a moment, so a repeated check would keep clearing the mark.
 func (v *view) updateExcluded() {
 	if !v.isMajority(peer.isIsolated, false) {
 		v.excluded = false

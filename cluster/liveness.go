@@ -21,8 +21,8 @@ const (
 	// deadAfter is the number of rounds without an objection after which a doubted peer is dead. Rounds are counted
 	// instead of time, so that a node does not declare its peers dead after it has been paused itself.
 	deadAfter = 8
-	// stalledAfter replaces deadAfter where the evidence is weaker (see lost). This many rounds take nearly the 3 s
-	// that the peer's own supervisor would wait for stalled event loops.
+	// stalledAfter replaces deadAfter where the evidence is weaker (see lost). These rounds take just under 3 s, which
+	// is how long the peer's own supervisor would wait for stalled event loops.
 	stalledAfter = 25
 	witnesses    = 3 // how many other peers are asked in each round
 	maxDoubted   = 8 // how many names a message may carry, so that it fits into a datagram
@@ -48,7 +48,8 @@ type evidence struct {
 // be short of CPU time, so memberlist must also consider the peer dead.
 //
 // Two cases have weaker evidence, and so wait for stalledAfter rounds:
-//   - memberlist had given the peer up before the peer's event loops stopped, so memberlist's agreement proves nothing.
+//   - memberlist already considered the peer dead before the peer's event loops stopped, so its verdict adds no
+//     evidence.
 //   - The peer has never replied, so it may simply not have learnt of this node yet.
 func (e evidence) lost() bool {
 	if (!e.watched || e.unattended && !e.heartbeat.Silent) && e.doubts < stalledAfter {
@@ -91,7 +92,8 @@ func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 }
 
 // afterObjection resets the count of doubts. If the objection came from the peer itself, this node stops doubting the
-// peer. Doubts can resume after the peer's heartbeats have returned, or after memberlist has given the peer up.
+// peer. It may doubt the peer again only after one of two things has happened: the peer has answered heartbeats again,
+// or memberlist has declared the peer dead.
 func (e evidence) afterObjection(byPeer bool) evidence {
 	e.doubts = 0
 	if byPeer {
@@ -110,9 +112,9 @@ func (e evidence) afterReport(state api.PeerState) evidence {
 	return e
 }
 
-// doubted reports whether to send a doubt about the peer in this round. Doubts are also sent, for some seconds, about a
-// peer that seems isolated, because the real cause may be a saturated link that keeps memberlist from reaching the
-// peer. The doubts stop when memberlist agrees that the peer is dead.
+// doubted reports whether to ask other nodes in this round whether the peer is alive. For some seconds this also
+// applies to a peer that seems isolated, because a saturated link may be all that keeps memberlist from reaching the
+// peer. The questions stop when memberlist agrees that the peer is dead.
 func (e evidence) doubted() bool {
 	return (e.doubts > 0 || e.isolated > isolatedAfter/2 && !e.isIsolated()) && (e.reported == api.PeerAlive || e.verdict().Serves())
 }

@@ -15,9 +15,9 @@ import (
 const missedFor = 24 * time.Hour
 
 // Roster returns the nodes that may be serving traffic, sorted by name. These are the Peers, plus the remembered
-// members, which only an earlier process on this node has met. Remembered members count as alive until the first
-// contact with the seeds, and as dead afterwards. Without the remembered members, a node that restarts during a
-// partition would mistake its own side for the whole cluster.
+// members. A remembered member is one that this node knew before its restart, and has not met since. Such a member
+// counts as alive until the first contact with the seeds, and as dead afterwards. Without the remembered members, a
+// node that restarts during a partition would mistake its own side for the whole cluster.
 func (c *Cluster) Roster() []api.Peer {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -31,8 +31,9 @@ const (
 func (g *gossiper) isLarge() bool { return g.nodes.Load() > smallCluster }
 
 // mayRefute reports whether a member that was declared dead keeps its rows for refuteWithin, so that it can prove that
-// it is alive. The member gets this time when the verdict rests on memberlist alone. The reason is that in a large
-// cluster some node often pauses long enough to look dead, and each such mistake would cost two epochs.
+// it is alive. The member gets this time if only memberlist, without evidence from heartbeats, has declared it dead. In
+// a large cluster, some node often pauses long enough to look dead. Each such mistake would cost two epochs: one to
+// remove the node, and one to add it back.
 func (v *view) mayRefute(p peer) bool {
 	return p.state == api.PeerDead && !p.watched && !p.probed && len(v.current().Members) > promptMembers
 }
@@ -83,9 +84,10 @@ func (v *view) wasMember() bool {
 	})
 }
 
-// hasUnresponsiveMember reports whether the epoch has both live members and a member that gossip cannot reach. If this
-// node joined in that state, the unreachable member would not learn of the join, and would drop the packets that this
-// node forwards. If the unreachable member is in fact dead, the others remove it within seconds.
+// hasUnresponsiveMember reports whether the epoch has both live members and a member that gossip cannot reach. This
+// node should then delay its join. The unreachable member would not learn of the join, and so would drop the packets
+// that this node forwards. If that member is in fact dead, the delay is short, because the others remove it within
+// seconds.
 func (v *view) hasUnresponsiveMember() bool {
 	members, alive := v.current().Members, 0
 	for _, m := range members {

@@ -20,7 +20,8 @@ const (
 	maxEpochs    = 32                     // epochs kept
 	removalStep  = 300 * time.Millisecond // the k-th live member waits k times this long before it removes a dead member
 	appearWithin = 10 * time.Second       // how long a member listed in a new epoch has to appear
-	// how long a join waits for an unresponsive member; systemd's watchdog restarts a supervisor after 60 s
+	// joinWait is how long a join waits for an unresponsive member. It leaves time for systemd's watchdog, which
+	// restarts a hanging supervisor after 60 s.
 	joinWait   = 90 * time.Second
 	burst      = 8           // epochs that a node may create in a row
 	refill     = time.Second // interval between epochs once the burst is used up
@@ -211,8 +212,8 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 	return v.withoutDead(v.withPaused(members), now)
 }
 
-// withPaused adds back the peers that were removed while their workers stalled, and that are now serving again without
-// a supervisor.
+// withPaused adds back the peers that cannot rejoin by themselves. Such a peer was removed because its workers had
+// stalled. The workers are now serving again, but the peer's supervisor is not running.
 func (v *view) withPaused(members []steering.Member) []steering.Member {
 	for name, p := range v.peers {
 		if !p.isPaused() || !p.ready {

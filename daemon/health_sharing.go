@@ -58,8 +58,8 @@ func (d *daemon) loadHealthFile() {
 }
 
 // healthChanged reports a change in a backend's health. If the backend's role matters, as for a database primary, the
-// results are saved at once. The reason is that a supervisor that restarts with outdated results would consider the new
-// primary down, and close the connections to it.
+// results are saved at once. Otherwise a supervisor that restarted just after a failover would load the old results,
+// consider the new primary down, and close the connections to it.
 func (d *daemon) healthChanged(c health.Change) {
 	if c.To.Fails() {
 		d.node.RefreshNames(c.ID.Pool)

@@ -51,9 +51,10 @@ func loadState(file string) (*node.State, error) {
 	return retryOpen(load, node.ErrLocked)
 }
 
-// Bounds for retryOpen. If a supervisor is killed between forking a child and the child's exec, the child still holds
-// all descriptors, such as locks and listeners. The kernel then closes the descriptors in no particular order, so a
-// listener or another lock may still be busy after the run_dir lock is free.
+// These constants limit the retries of retryOpen. Retries are needed if the previous supervisor was killed after
+// forking a child, but before the child's exec. That child still holds all descriptors, such as locks and listeners,
+// and the kernel closes them in no particular order. So a listener or another lock may still be busy when the run_dir
+// lock is already free.
 const (
 	openAttempts = 50
 	openPause    = 20 * time.Millisecond
@@ -287,7 +288,7 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	o.Readiness = d.traffic
 	if d.cluster != nil {
 		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
-		if d.handover == nil { // after an upgrade, the previous binary was up to date
+		if d.handover == nil { // not needed after an upgrade, because the previous binary was up to date
 			o.CatchUp = d.cluster.CatchUp
 		}
 	}

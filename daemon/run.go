@@ -164,8 +164,9 @@ func start(file string, previous *handover, signals chan os.Signal) error {
 	return err
 }
 
-// failedWithFile marks a failed start that may succeed with another text; see State.FallBack. The file can make any step
-// fail, for example through a missing certificate or a busy port. So the second attempt opens all parts again.
+// failedWithFile marks a failed start that may succeed with another configuration text; see State.FallBack. The
+// configuration can make any step fail, for example through a missing certificate or a busy port. The second attempt
+// therefore starts from the beginning, and opens all parts again.
 type failedWithFile struct{ error }
 
 // startWith makes one attempt to start with the given state.

@@ -142,8 +142,8 @@ func (d *daemon) close() {
 	if d.readOnly != nil {
 		_ = os.Remove(d.config.Admin.ReadOnlySocket)
 	}
-	// A restored previous binary or a second start attempt will use the inherited listeners. In these cases keep the
-	// socket paths, because clients find the listeners by path.
+	// Keep the socket paths if the inherited listeners will be used again, either by the restored previous binary or by
+	// a second attempt to start. Clients find the listeners by path.
 	isInherited := d.handover.revocable() || d.handover != nil && d.triesAgain
 	if d.deploy != nil && d.keptListeners.deploy == 0 && !isInherited {
 		_ = os.Remove(admin.DeploySocket(d.config.Admin.Socket))

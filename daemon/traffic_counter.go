@@ -98,8 +98,9 @@ func addNATFlows(counts readiness.Counts, s *node.Snapshot) {
 }
 
 // addAccepted adds the connections that the workers have accepted to counts. It removes draining listeners from counts,
-// because those listeners are not expected to accept connections. While no worker responds, it removes all listeners,
-// because the kernel then still completes handshakes, but nobody counts the accepted connections.
+// because they are not expected to accept connections. While no worker responds, it removes all listeners. The kernel
+// still completes handshakes then, but no worker reports the accepted connections, so the handshakes would seem to
+// fail.
 func (c *trafficCounter) addAccepted(counts map[netip.AddrPort]steering.Handshakes, samples []stats.Sample, s *node.Snapshot) {
 	before := c.accepted
 	c.accepted = acceptedByListener(samples)

@@ -197,10 +197,11 @@ func (h *handover) revert(why error, missed chan os.Signal) error {
 
 // execute replaces this process. The successor gets the signals that were not handled.
 //
-// SIGUSR1 and SIGUSR2 stay blocked until the successor has installed its handlers. Blocking does not work for SIGHUP,
-// SIGINT and SIGTERM, because the Go runtime unblocks them before the handlers exist, and they would then end the
-// process. SIGHUP and SIGINT are therefore ignored in the meantime. No reload is lost, because the successor reads the
-// configuration file afterwards. If SIGTERM ends the process, the guard handles that case.
+// Until the successor has installed its handlers, any of these signals could end the process:
+//   - SIGUSR1 and SIGUSR2 stay blocked in that period.
+//   - SIGHUP and SIGINT are ignored instead. Blocking them would not work, because the Go runtime unblocks them
+//     before the handlers exist. No reload is lost, because the successor reads the configuration file afterwards.
+//   - SIGTERM cannot be blocked either. If it ends the process, the guard handles that case.
 func (h *handover) execute(path string, missed chan os.Signal) error {
 	for _, fd := range slices.Concat(h.descriptors(), h.connections()) {
 		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
@@ -256,8 +257,8 @@ const signalTimeout = time.Second
 
 // pendingSignals returns the signals that this process has received but not handled. The Go runtime delivers signals in
 // batches, which arrive late on a busy host. To flush the batches, the process sends itself SIGWINCH twice. When the
-// first SIGWINCH arrives, all earlier batches have been delivered. When the second SIGWINCH arrives, the batch that
-// contained the first is complete too.
+// first SIGWINCH arrives, all earlier batches have been delivered, but the rest of its own batch may still be missing.
+// When the second SIGWINCH arrives, that batch is complete too.
 func pendingSignals(missed <-chan os.Signal) (all []int) {
 	if missed == nil {
 		return nil
@@ -363,8 +364,8 @@ func (d *daemon) handOver(to *successor) error {
 		Admin: d.keptListeners.admin, Socket: d.config.Admin.Socket, HTTP: d.keptListeners.http,
 		Address: d.config.Admin.HTTP, Old: int(old.Fd()), Program: int(next.Fd()),
 		Deploy: d.keptListeners.deploy, Group: d.config.Admin.DeployGroup,
-		// The successor must load the BPF programs, and parse both the file and the workers' configuration. The workers
-		// must then build the configuration.
+		// Allow extra time for the successor to load the BPF programs, and to parse both the file and the workers'
+		// configuration. The workers then need time to build the configuration.
 		Extra: 3 * (d.datapathTime + d.supervisor.BuildTime()),
 	}
 	h.Reload, h.EmptyCache = to.reload, to.emptyCache

@@ -31,8 +31,9 @@ type agentTarget struct {
 	vip     netip.AddrPort
 }
 
-// agentProbes finds out which backends answer queries. A probe is a query without a segment. An answer counts only if
-// it has passed through the XDP program.
+// agentProbes finds out which backends run an agent that answers queries. Normally a query asks whether the backend has
+// the connection of a given TCP segment. A probe is a query that carries no segment. An answer counts only if it has
+// passed through the XDP program.
 type agentProbes struct {
 	conn *net.UDPConn
 	wake chan struct{} // signalled when a target is added or begins to answer
@@ -66,9 +67,9 @@ func newAgentProbes() (*agentProbes, error) {
 	return &agentProbes{conn: conn.(*net.UDPConn), wake: make(chan struct{}, 1), targets: map[agentTarget]*agentState{}}, nil
 }
 
-// follow replaces the set of targets with the keys of silent. Each value says whether the caller regards that target as
-// silent, and a new target starts in that state. follow returns the existing targets whose actual state differs from
-// what the caller believes.
+// follow replaces the set of targets with the keys of the map silent. Each value in the map says whether the caller
+// believes that the target is silent, that is, does not answer. A new target starts in that state. For an existing
+// target the belief may be out of date, and follow returns those targets for which it is.
 func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

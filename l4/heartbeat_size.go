@@ -21,9 +21,9 @@ const (
 	// narrowAfter is how many padded heartbeats in a row must be lost, while small ones are answered, before the MTU is
 	// lowered.
 	narrowAfter = 6
-	// searchAfter is how many padded heartbeats must be lost before smaller sizes are tried too. The value is above 1
-	// because a congested link also loses a few heartbeats, and trying all six plateaus after every loss would make the
-	// congestion worse.
+	// searchAfter is how many padded heartbeats must be lost before smaller sizes are tried too. One loss is not
+	// enough, because a congested link also loses a few heartbeats. Trying all six smaller sizes (see plateaus) after
+	// every loss would make the congestion worse.
 	searchAfter = 4
 )
 
@@ -35,8 +35,8 @@ var plateaus = [...]int{1592, 1560, 1500, 1450, 1400, 1280}
 type pathSize struct {
 	full   int // size of the largest tunnel packet, or 0 if unknown
 	missed int // consecutive full-size heartbeats without a reply
-	// passes holds a countdown for each plateau: the number of further attempts during which the last reply of that
-	// size still counts.
+	// passes holds a countdown for each size in plateaus. A reply of that size restarts the countdown, and each attempt
+	// lowers it. The size counts as getting through until the countdown ends.
 	passes [len(plateaus)]int
 }
 

@@ -13,9 +13,10 @@ const tableHolders = "holders"
 
 const _ = uint(bpf.PublishedFlows - steering.MaxPublished) // the map has room for the flows of all members
 
-// planHolders lists the holders of each pinned flow, and marks the flow's row (bpf/holder.h). planHolders must run
-// after planRows, which numbers the peers. If a holder's gossip record has not arrived yet, the holder's existing
-// entries are kept, so that a restarted supervisor goes on forwarding as before.
+// planHolders lists the holders of each pinned flow, and marks the flow's row (bpf/holder.h). A holder is a node that
+// still serves a connection although the connection's row has moved to another node. If a holder's gossip record has
+// not arrived yet, the holder's existing entries are kept, so that a restarted supervisor goes on forwarding as before.
+// planHolders must run after planRows, which numbers the peers.
 func (p *planner) planHolders(s steering.Steering, have tables, want *tables) {
 	unknown := map[uint32]bool{}
 	for i, m := range p.last.members {
@@ -70,9 +71,12 @@ func flowKey(s steering.Steering, t steering.Tuple) uint64 {
 	return rowHash(s, t)>>32<<32 | flowHash(s.Seed, t)&0xffffffff
 }
 
-// viewOf returns the view that this node puts into its tunnel packets and heartbeats. While the node is still waiting
-// for its peers' pinned flows, it deliberately uses a view that no other node has. All nodes then treat their rows as
-// converging, so no connection is reset merely because this node does not know the connection's holder yet.
+// viewOf returns the view that this node puts into its tunnel packets and heartbeats. The view is a number that
+// identifies the cluster's membership as this node knows it.
+//
+// While the node is still waiting for its peers' pinned flows, it deliberately uses a view that no other node has. When
+// views differ, nodes drop the segments of unknown connections instead of resetting them. So no connection is reset
+// merely because this node does not know yet which node serves it.
 func viewOf(s steering.Steering) uint16 {
 	view := steering.View(s.Epochs)
 	if s.AwaitsFlows {

@@ -336,8 +336,9 @@ func (k *kernel) putPeer(w write) {
 }
 
 // restorePeers writes the entries that are listed in the map peer_index but missing from the map peers. Entries are
-// missing after a migration from a layout with a different entry size. refreshNextHops is not enough, because it skips
-// this node's own entry, and the programs copy that entry's address into tunnel headers.
+// missing after a migration from a layout with a different entry size. refreshNextHops rewrites the other nodes'
+// entries, but skips this node's own entry. The programs need that entry too, because they copy its address into tunnel
+// headers.
 func (k *kernel) restorePeers(peers map[uint32]bpf.Address) {
 	for index, address := range peers {
 		at := int(index) * k.peers.entry

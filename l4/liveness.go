@@ -29,8 +29,8 @@ const (
 	overdueAfter = 3
 	// After suspectAfter missed heartbeats, a change of membership may be imminent.
 	suspectAfter = 2
-	// After a peer has missed downAfter heartbeats, SYNs in the peer's former rows are no longer sent to that peer
-	// first during a row transition.
+	// After downAfter missed heartbeats, a peer counts as down. During a row transition, a SYN normally goes to the
+	// row's previous owner first. That step is skipped if the previous owner is down.
 	downAfter = 3
 	// After silentAfter missed heartbeats, the peer counts as dead if gossip also reports it as failed.
 	silentAfter = 6
@@ -79,8 +79,8 @@ type prober struct {
 	// sooner than the strain of any single path.
 	strain  int
 	members []steering.Member // members of the current epoch
-	// earlier maps this node's earlier views to their members. The map goes back to the last change that did more than
-	// remove members.
+	// earlier maps this node's earlier views to their members. It holds only views from which the current view follows
+	// by removing members, so any other change of the members starts the map afresh.
 	earlier map[uint16][]steering.Member
 	awaits  bool // see steering.Steering.AwaitsFlows
 }
@@ -199,10 +199,10 @@ func without(members, others []steering.Member) []steering.Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m steering.Member) bool { return slices.Contains(others, m) })
 }
 
-// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and has since missed no change except removals of
-// dead members. A removal moves only the dead member's rows, so the peer and this node still agree about every other
-// row. Neither node then needs to suppress TCP resets. The resets help the dead members' clients, which would otherwise
-// keep waiting.
+// lacksOnlyDeaths reports whether a peer's supervisor has stopped, and the only changes that the peer has missed since
+// then are removals of dead members. Normally, nodes with different views suppress TCP resets. In this case they need
+// not, because a removal moves only the dead member's rows, so the two nodes still agree about every other row. Sending
+// resets is then better, because it tells the dead members' clients to stop waiting.
 func (p *prober) lacksOnlyDeaths(l *liveness) bool {
 	theirs, known := p.earlier[l.view]
 	if !known || l.view == p.view || l.heartbeat.Supervised || p.awaits {
@@ -235,8 +235,9 @@ func isMember(s steering.Steering) bool {
 }
 
 // restartIfJoined reports whether this node has just joined the cluster, and if so clears the members' counts of missed
-// heartbeats. Members drop heartbeats from a node that they do not list, so the earlier misses meant nothing. If the
-// members still counted as down, datagrams would bypass them, and the members' NAT flows would be opened a second time.
+// heartbeats. Those misses mean nothing, because members drop heartbeats from a node that has not joined. Keeping the
+// counts would do harm: the members would count as down, so this node would not forward datagrams to them. The NAT
+// flows that they already have would then be opened a second time.
 func (p *prober) restartIfJoined(before, now steering.Steering) bool {
 	if p == nil || isMember(before) || !isMember(now) {
 		return false
@@ -447,7 +448,7 @@ func (d *Datapath) runLiveness(sent <-chan struct{}) {
 	for range sent {
 		d.mu.Lock()
 		if len(d.steering.Epochs) > 0 {
-			_ = d.kernel.SupervisedAt.Put(uint32(0), monotonic()) // after an error, peers assume a pause
+			_ = d.kernel.SupervisedAt.Put(uint32(0), monotonic()) // if this write fails, peers assume that the supervisor has paused
 		}
 		d.prober.vouchFor(d.receiveBeacons())
 		if d.isUnplugged() {

@@ -176,8 +176,9 @@ func (t *flowTable) sweep() {
 		})
 		if c.err == nil && reservations != c.flows {
 			c.err = eachEntry(t.table, func(key *bpf.NATTuple, e *bpf.NATEntry) {
-				// A reservation expires only after its flow has begun. So if a flow uses an expired reservation, the
-				// first pass has already seen that flow.
+				// The first pass cannot have missed a flow that uses an expired reservation, because a flow begins
+				// before its reservation expires. So an expired reservation that the first pass did not see in use can
+				// be removed.
 				if _, used := reserved[*key]; key.Reply && !used && e.Expires <= now {
 					t.removeUnchanged(key, e)
 				}

@@ -20,7 +20,8 @@ import (
 // mergingOffloads are the features by which a card or its driver merges segments.
 var mergingOffloads = []string{"rx-gro", "rx-gro-hw", "rx-lro"}
 
-// newOffloads returns settings with keys such as "eth0 rx-gro", and the values on and off.
+// newOffloads returns the settings for the cards' offload features. A key names a card and a feature, such as "eth0
+// rx-gro", and the value is "on" or "off".
 func newOffloads(runDir string) *settings {
 	get := func(key string) (string, error) {
 		iface, feature, _ := strings.Cut(key, " ")

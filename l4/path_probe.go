@@ -129,8 +129,9 @@ func (p *PathProber) judge(ctx context.Context, probe pathProbe, r probeReply, m
 // sendsDatagram reports whether the probe tests a UDP port.
 func (p pathProbe) sendsDatagram() bool { return p.VIP.Protocol == lb.UDP && p.VIP.Port != 0 }
 
-// needsListener reports whether the probe goes to the TCP port that clients use, so that a server must be listening.
-// Otherwise any reply, even an RST, shows that the backend receives packets for the VIP.
+// needsListener reports whether the probe goes to the TCP port that clients use. Such a probe succeeds only if a server
+// listens on that port. For any other probe, every reply counts as a success, because even an RST shows that the
+// backend receives packets for the VIP.
 func (p pathProbe) needsListener() bool { return p.VIP.Protocol == lb.TCP && p.VIP.Port != 0 }
 
 // refusal returns the error for a closed port.

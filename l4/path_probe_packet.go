@@ -26,9 +26,9 @@ type pathProbe struct {
 const (
 	tcpSYN, tcpRST, tcpACK = 0x02, 0x04, 0x10
 
-	// probeTTL allows one forwarding step, so that a backend can pass the probe to a container. A backend that lacks
-	// the VIP routes the probe back to a node instead. The TTL expires at that node, before the probe can reach another
-	// backend.
+	// probeTTL allows one forwarding step, so that a backend can pass the probe to a container. The TTL must not be
+	// higher, because a backend that lacks the VIP routes the probe back to a node. That node would forward the probe
+	// to another backend, whose reply would hide the fault. With this TTL, the probe expires at the node.
 	probeTTL = 2
 	outerTTL = 64
 

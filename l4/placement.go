@@ -135,10 +135,10 @@ func (d *Datapath) placeOn(l netlink.Link, mode lb.FastpathMode) attempt {
 	return result
 }
 
-// trunkOf returns the card or bond on which a native program can steer a VLAN's packets, or nil. A program on that
-// device sees the packets of all VLANs, so the device qualifies only if none of its VLANs leads to other hosts or to
-// another VRF. For the same reason, the program is never moved down to the ports of a bridge or to the parent of a
-// macvlan.
+// trunkOf returns the card or bond below a VLAN on which a native program can steer the VLAN's packets, or nil. A
+// program on that device also sees the packets of all other VLANs. So the device qualifies only if none of its VLANs
+// leads to other hosts or to another VRF. trunkOf never returns the port of a bridge or the parent of a macvlan,
+// because these devices also carry other hosts' packets.
 func trunkOf(h *netdev.Host, vlan netlink.Link) netlink.Link {
 	parent := h.Parent(vlan)
 	if vlan.Type() != "vlan" || parent == nil || h.Master(parent) != nil ||

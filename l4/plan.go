@@ -15,7 +15,8 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// limits bound a Steering to half of each map, so that the old and the new Steering both fit during Apply.
+// limits restrict a Steering to half the capacity of each map. During Apply, a map holds the entries of both the old
+// and the new Steering, and both must fit.
 var limits = []struct {
 	what string
 	most int
@@ -88,9 +89,9 @@ func (p *planner) plan(s steering.Steering, have tables) (tables, error) {
 	return want, nil
 }
 
-// leavesSlotsToQueues reports whether sk_lookup should pass all connections on, so that the sockets' own programs
-// select the slot by receive queue. The result is always false on a node with tunnels, because many network cards put
-// all of a peer's tunnel packets into one queue.
+// leavesSlotsToQueues reports whether sk_lookup should leave the choice of slot to the sockets' own programs, which
+// choose by the network card's receive queue. The result is always false on a node with tunnels. Many cards put all of
+// a peer's tunnel packets into one queue, so all connections from that peer would end up in the same slots.
 func leavesSlotsToQueues(s steering.Steering) bool {
 	return len(s.Tags) == 0 && len(s.Binds) > 0 && !slices.ContainsFunc(s.Binds, func(b steering.SteeredBind) bool { return !b.ByQueue })
 }

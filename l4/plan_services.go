@@ -179,8 +179,9 @@ func backendShares(s steering.SteeredService) []share {
 }
 
 // ringEntries returns the lower 32 bits of each ring entry (struct place in bpf/service.h). Bits 0 to 15 are the
-// backend for new flows, and bits 16 to 31 are the entry's previous backend. The previous backend is only a search's
-// first guess, so that backend may be wrong or may no longer exist.
+// backend for new flows, and bits 16 to 31 are the entry's previous backend. When the node searches for the backend of
+// an existing connection, it tries the previous backend first. That is only a guess, so it does no harm if the previous
+// backend is wrong or no longer exists.
 func ringEntries(have []uint64, places []int16, numbers []uint32) []uint64 {
 	ring := make([]uint64, len(places))
 	for place, i := range places {

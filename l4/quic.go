@@ -59,14 +59,16 @@ func quicProblems(s steering.Steering) (problems []string) {
 }
 
 // unprobedQUIC is the IP packet size that clients may use without probing the path: 1350 bytes of QUIC plus UDP and
-// IPv6 headers. A lower limit would break even connections that need no tunnel.
+// IPv6 headers. QUIC packets are never limited to less than this size, because that would break even the connections
+// that need no tunnel.
 const unprobedQUIC = 1350 + 8 + 40
 
 // limitQUIC limits QUIC packets to the room in a tunnel, as limitSegments does for TCP. mtu is the
 // smallest MTU of the routes to peers, or 0 if none is known.
 //
-// Clients do not expect the limit to fall during a connection. So the first node of a cluster applies the limit even
-// before a peer joins, and the temporary MTUs that routers report do not change the limit.
+// Clients do not expect the limit to fall during a connection. The first node of a cluster therefore applies the limit
+// from the start, instead of lowering it when a peer joins. For the same reason, the limit ignores the temporary MTUs
+// that routers report.
 func (d *Datapath) limitQUIC(mtu int) {
 	if len(d.steering.QUIC) == 0 {
 		return

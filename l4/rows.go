@@ -123,10 +123,12 @@ var noChain = chain{-1, -1, -1}
 // chains derives every row's chain from epochs, which are ordered newest first. The entries of a chain are indexes into
 // the returned list of members. That list holds each member once, as described in the member's newest epoch.
 //
-// Members in gone are never previous owners, because their sockets no longer exist. A host that has rebooted since it
-// owned a row comes last in the chain. Such a host can have connections in that row only if they were sent by nodes
-// that had not yet heard of the reboot. If a row has more previous owners than fit, the type precedence decides which
-// owners stay.
+// Members in gone are never previous owners, because their sockets no longer exist.
+//
+// A host that has rebooted since it owned a row comes last in the chain, because the reboot ended its connections. It
+// stays in the chain because nodes that had not yet heard of the reboot may have sent it new connections.
+//
+// If a row has more previous owners than fit, the type precedence decides which owners stay.
 func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) []int16) ([]steering.Member, []chain) {
 	members, present, rebooted := membersOf(epochs, gone)
 	rows := make([]chain, steering.Rows)
@@ -148,9 +150,11 @@ func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) 
 	return members, rows
 }
 
-// membersOf lists each name in the epochs once. present[e][i] is the index in that list of member i of epoch e, or -1
-// if the member is gone or has rebooted since. rebooted[e][i] is the index if the member has rebooted since, and -1
-// otherwise. rebooted[e] is nil if no member of the epoch has rebooted.
+// membersOf returns a list of all members of the epochs, with each name once. The other two results map member i of
+// epoch e to its index in that list:
+//   - present[e][i] is the index, or -1 if the member is gone or has rebooted since epoch e.
+//   - rebooted[e][i] is the index if the member has rebooted since epoch e, and -1 otherwise. rebooted[e] is nil if no
+//     member of the epoch has rebooted.
 func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Member, present, rebooted [][]int16) {
 	byName := map[string]int{}
 	present, rebooted = make([][]int16, len(epochs)), make([][]int16, len(epochs))
@@ -204,10 +208,12 @@ func (c *chain) add(owner int16) bool {
 
 // precedence decides which previous owners stay in a full chain.
 //
-// A member of the current epoch can do without its entry, because the member can announce its connections as pinned
-// flows. A node that was removed but is not gone has lost its supervisor and cannot announce anything, so that node
-// takes precedence. Among several such nodes, the winner of the rendezvous hash stays. The winner owned the row while
-// all these nodes were members, whereas the others owned the row only briefly between two removals.
+// A member of the current epoch does not need its place in the chain, because it can publish its connections as pinned
+// flows. A node that was removed from the epoch but is still running cannot do that, because it has lost its
+// supervisor. So a removed node takes precedence over a member.
+//
+// Among several removed nodes, the one that wins the row's rendezvous hash stays. That node owned the row while all of
+// them were members. The others owned the row only briefly, between two removals.
 //
 // The decision depends on the epochs alone, so the nodes agree without clocks.
 type precedence struct {

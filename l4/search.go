@@ -140,8 +140,8 @@ type numberedBackend struct {
 
 func (b numberedBackend) isHere() bool { return b.Flags&bpf.BackendHere != 0 }
 
-// orderOf returns the order in which a search asks the backends. Backends that take no new flows come first, because
-// all their connections need a search.
+// orderOf returns the order in which a search asks the backends. Backends that take no new flows come first. The ring
+// no longer leads to such a backend, so each of its connections can be found only by a search.
 func orderOf(backends []numberedBackend) *bpf.Order {
 	slices.SortStableFunc(backends, func(a, b numberedBackend) int {
 		return cmp.Compare(a.Flags&bpf.BackendTakes, b.Flags&bpf.BackendTakes)
@@ -189,9 +189,9 @@ func (k *kernel) removeOrders(keep map[uint32]netip.AddrPort) error {
 	return err
 }
 
-// searchInterfaces returns the names of the Ethernet interfaces that lead to the backends that searches query. An
-// interface stays in the list as long as the node has a service that searches, because attaching XDP may take the
-// interface's link down and so remove its routes.
+// searchInterfaces returns the names of the Ethernet interfaces that lead to the backends that searches query. Once
+// listed, an interface stays in the list as long as any service uses searches, even if its routes disappear. The reason
+// is that attaching XDP may itself take the link down and remove the routes.
 func (d *Datapath) searchInterfaces() (names []string) {
 	vips := searchingServices(d.applied)
 	if len(vips) == 0 || d.searches.links == nil {

@@ -56,7 +56,8 @@ func (d *Datapath) silenceARP(want map[string][]string) {
 		names = append(names, l.Attrs().Name)
 	}
 	for _, name := range names {
-		want[filepath.Join(ipv4Settings, name, "arp_ignore")] = []string{"1", "2", "3", "8"} // each ignores addresses without an interface
+		// With any of these values, the kernel ignores addresses without an interface.
+		want[filepath.Join(ipv4Settings, name, "arp_ignore")] = []string{"1", "2", "3", "8"}
 		want[filepath.Join(ipv4Settings, name, "arp_announce")] = []string{"2"}
 	}
 }

@@ -63,9 +63,9 @@ func systemResolvers() (all []string) {
 	return all
 }
 
-// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort, because a
-// resolver would cache the answer that the name does not exist. A private CA that uses the same resolver would then
-// miss the challenge record.
+// targetOf returns the CNAME target of name, or "". It asks recursive resolvers only as a last resort. The challenge
+// record has not been created yet, so a resolver may cache the answer that the name does not exist. A private CA that
+// uses the same resolver would then get the cached answer instead of the challenge record.
 func (a aliases) targetOf(ctx context.Context, name string) string {
 	var response *dns.Msg
 	if a.primary != "" {

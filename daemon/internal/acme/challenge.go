@@ -129,8 +129,8 @@ func (t *attempt) awaitValidation(ctx context.Context, p proof) (rejected bool, 
 }
 
 // prepare picks the first usable challenge for a domain, and makes the answer to that challenge available. If lbd
-// cannot create a DNS record, prepare moves on to the next challenge type at once, because no validation has been used
-// up yet.
+// cannot create a DNS record, prepare moves on to the next challenge type at once. That is possible because the CA has
+// not been asked to validate anything yet.
 func (t *attempt) prepare(ctx context.Context, z acme.Authorization) (proof, error) {
 	var offered []string
 	for _, c := range z.Challenges {

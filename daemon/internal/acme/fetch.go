@@ -30,15 +30,16 @@ type heldBucket struct {
 }
 
 // recordsReply carries the records that the caller lacks. A reply may cover only the first few of the requested
-// buckets, and Buckets says how many. A reply never splits a bucket, because an order that arrived without its
-// certificate would look due.
+// buckets, and Buckets says how many. A reply never splits a bucket, so an order and its certificate arrive together.
+// If the order arrived alone, the receiver would think that the certificate still had to be obtained.
 type recordsReply struct {
 	Buckets int      `json:"buckets"`
 	Records []Record `json:"records"`
 }
 
 // fetch copies the records for which a peer has a newer version than this node. It returns the current digest of the
-// peer's records, because the published digest may come from an earlier process whose disk has been lost.
+// peer's records. The caller cannot rely on the digest that the peer has gossiped, because the peer may have restarted
+// and lost its disk since then.
 func (r *replicas) fetch(ctx context.Context, peer string) (digest uint64, err error) {
 	text, err := r.cluster.Call(ctx, peer, sumsTopic, nil)
 	if err != nil {

@@ -8,8 +8,9 @@ import (
 )
 
 // former returns the unexpired certificates that cover one of the domains but are no longer listed in the
-// configuration. Such certificates serve until their replacement is issued. For example, adding a name to a certificate
-// requires a new certificate, and the order for the new certificate may keep failing because of the added name.
+// configuration. Such certificates serve until their replacement is issued. For example, when an operator adds a name
+// to a certificate, lbd has to order a new certificate. If that order keeps failing because of the added name, the old
+// certificate still serves the other names.
 func (m *Manager) former(c *config.Config, domains []string) []certificate {
 	if len(domains) == 0 {
 		return nil

@@ -164,9 +164,9 @@ func checkOnDemandLimits(all []*order, most int, d *config.ACMEOnDemand, network
 	return nil
 }
 
-// hasItsShare reports whether a client network already has as many orders as remain under the limit. An order cannot be
-// taken back from the CA, so each network gets only half of what the other networks have left unused. For example, with
-// a limit of 100 and no other clients, a network gets 50.
+// hasItsShare reports whether a client network has used up its share of a limit on orders. The share is half of what
+// the other networks have left unused. For example, with a limit of 100 and no other clients, a network gets 50 orders.
+// The other half is held back for networks that come later, because an order cannot be taken back once the CA has it.
 func hasItsShare(all []*order, network netip.Addr, limit int) bool {
 	own := 0
 	for _, o := range all {

@@ -143,8 +143,8 @@ func (m *Manager) order(ctx context.Context, c *config.Config, id string, names 
 		t.state.URL, t.state.Rejected, t.state.Next = "", before.Rejected, m.now().UTC()
 	default:
 		wait := t.fail(err)
-		// The event is emitted only after the save, because the save could overwrite a change made in reaction to the
-		// event.
+		// Emit the event only after the record is saved. Someone may react to the event by changing the record, and a
+		// later save would overwrite that change.
 		defer m.failed(names, err, t.state.Advice, wait)
 	}
 	if err := t.save(); err != nil {

@@ -130,8 +130,9 @@ const membersTimeout = 30 * time.Second
 const activationTime = 5 * time.Second
 
 // membersKnown reports whether every live peer has published its state, and this node has fetched the peers' records.
-// Orders wait until then. Without that wait, nodes that start together would each own every record, and a new node
-// would order certificates that the others already have.
+// No certificate is ordered until then. Without that wait, nodes that start together would each believe that they were
+// alone, and would all order the same certificates. A new node would also order certificates that the others already
+// have.
 func (r *replicas) membersKnown() bool {
 	if hasPassive := len(r.members) <= len(r.offers); !r.cluster.Synced() || hasPassive && time.Since(r.passive) < activationTime {
 		return false

@@ -28,8 +28,8 @@ func pause(failures int) time.Duration {
 const minPause = 5 * time.Second
 
 // renewalPause is like pause, for a certificate that is about to expire. The argument `left` is the time until the
-// expiry. The pause is at most half of that time, so that lbd tries again if the CA recovers before the expiry. Once
-// the certificate has expired, `left` is negative, and the pauses start again at the shortest and grow.
+// expiry. The pause is at most half of that time, so that lbd gets another attempt before the certificate expires. Once
+// the certificate has expired, `left` is negative. The pauses then start again from the shortest one, and grow.
 func renewalPause(failures int, left time.Duration) time.Duration {
 	if left <= 0 {
 		return min(pause(failures), max(-left, pause(1)))

@@ -2,9 +2,11 @@
 // autoscaling. It finds the backends in DNS, in a file, on an HTTP server or in a registry such as Consul.
 //
 // A Set watches sources and keeps the last good answer from each. So no backend is removed when a source fails or finds
-// nothing, and an unusable entry does not affect the other entries. The Set reports only changes. Its methods may be
-// called concurrently. To add a kind of source, write a file that implements Source, add a field to config.Discovery,
-// and add a line to Open. Start reading at Source and Set.
+// nothing. An unusable entry in an answer does not affect the other entries. The Set reports only changes, and its
+// methods may be called concurrently.
+//
+// To add a kind of source, write a file that implements Source, add a field to config.Discovery, and add a line to
+// Open. Start reading at Source and Set.
 //
 // Package node gives its Set the sources of each configuration, and merges the answers into the pools.
 package discover

@@ -157,8 +157,9 @@ func (t *target) weight(all []*target) int {
 	return scaleWeight(int(t.Weight), most)
 }
 
-// scaleWeight scales the weight w down. `most` is the source's largest weight, and the factor is chosen so that `most`
-// would become at most maxWeight. The result is at least 1. For example, 30000 becomes 500 if `most` is 60000.
+// scaleWeight scales the weight w down to the range of backend weights. `most` is the source's largest weight. All
+// weights are divided by the same factor, which is large enough to bring `most` down to maxWeight or less. The result
+// is at least 1. For example, 30000 becomes 500 if `most` is 60000.
 func scaleWeight(w, most int) int {
 	if most > maxWeight {
 		w = w * maxWeight / most

@@ -41,9 +41,9 @@ func (m *Manager) fingerprints() (all []string) {
 	return all
 }
 
-// noteMove handles a node that may have moved to another cluster. It lowers the precedence of the node's saved store,
-// so that the other nodes' store wins. Nothing is deleted, because a new key or name for the same cluster looks just
-// like a move.
+// noteMove handles a node that may have moved to another cluster. It lowers the precedence of the store that the node
+// remembers, so that the node follows the new cluster's store instead. The old store's data is kept, because the node
+// may not have moved at all: a new key or name for the same cluster looks just like a move.
 func (m *Manager) noteMove() {
 	now := m.fingerprints()
 	if len(m.saved.Keys) > 0 && !slices.ContainsFunc(m.saved.Keys, func(k string) bool { return slices.Contains(now, k) }) {

@@ -99,9 +99,9 @@ func (m *Manager) foundSuccessor(ctx context.Context, id identity) (source strin
 	return "the configuration that the nodes run", m.createStore(ctx, id, "", nil)
 }
 
-// claimed announces that this node is about to create a store, and then calls the function `found`. If another node's
-// claim wins, claimed returns the error passed as `lost` instead. If two nodes cannot reach each other, both create a
-// store, and Manager.choose later selects one of the stores.
+// claimed announces by gossip that this node is about to create a store, and then calls the function `found` to create
+// it. If another node makes the same claim and wins, claimed returns the error `lost` instead. Two nodes that cannot
+// reach each other both create a store, and Manager.choose later selects one of the two.
 func (m *Manager) claimed(ctx context.Context, id identity, lost error, found func(identity) error) error {
 	m.notBefore = (time.Time{})
 	if m.unfit() != nil {

@@ -55,9 +55,9 @@ func (m *Manager) lead(ctx context.Context) (changing bool) {
 	return true
 }
 
-// takeOver moves the leadership to the local voter if lbd is not running on the leader's node. Only the lbd on that
-// node makes membership changes, so none would be made until the leadership moves. Only the first working voter takes
-// over.
+// takeOver makes the local voter etcd's leader if lbd is not running on the current leader's node. Only the lbd on the
+// leader's node changes the store's membership, so without a takeover all such changes would stall. Of the working
+// voters, only the first takes over.
 func (m *Manager) takeOver(ctx context.Context, seats []seat) error {
 	orphan := slices.IndexFunc(seats, func(s seat) bool { return s.leader && s.down >= orphanAfter })
 	heir := slices.IndexFunc(seats, func(s seat) bool { return s.working && !s.Learner })
@@ -103,8 +103,9 @@ func (m *Manager) execute(ctx context.Context, s step) (err error) {
 	return nil
 }
 
-// confirm checks that a majority of the remaining voters would be responding after the step s. It asks the voters
-// directly, because gossip reports deaths late, and a change that breaks the quorum cannot be undone.
+// confirm checks that the store would still have a quorum after the step s, that is, that most of the remaining voters
+// respond. It asks the voters directly instead of relying on gossip, which reports deaths late. A mistake would be
+// serious, because a change that breaks the quorum cannot be undone.
 func (m *Manager) confirm(ctx context.Context, s step) error {
 	// A learner that receives a snapshot may need another 7 s before it serves clients.
 	if s.verb == promote && !m.responds(ctx, s.member) {

@@ -158,9 +158,11 @@ func (m *Manager) Status() api.StoreStatus {
 	return s
 }
 
-// lostQuorum reports whether the quorum is unlikely to return soon. That is the case if gossip cannot reach most voters
-// either, or if no voter has started or come back within deferFor. The caller passes in fresh peers, because a round
-// without a quorum takes seconds, and so the view may be out of date.
+// lostQuorum reports whether a missing quorum is unlikely to return soon. That is so in either of two cases:
+//   - Gossip does not show a majority of the voters as alive.
+//   - No voter has started or come back within deferFor.
+//
+// The caller passes in the current peers, because v may be out of date: without a quorum, a round takes seconds.
 func (v *view) lostQuorum(peers []api.Peer, now time.Time) bool {
 	margin, started := 0, v.started
 	for _, b := range filter(v.status.Members, func(b api.StoreMember) bool { return !b.Learner }) {

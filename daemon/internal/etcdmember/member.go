@@ -49,8 +49,8 @@ func (m *Manager) accept(r roster) {
 	m.saved.Roster = r
 	if id := m.saved.Member; id != 0 {
 		_, listed := r.find(id)
-		// A sole voter writes and saves every roster itself, so a gap in the versions means that the voter's disk was
-		// restored from an old image. If that voter ran, it would elect itself and fork the store.
+		// Detect a disk that was restored from an old image. A sole voter writes and saves every roster itself, so it
+		// cannot otherwise miss a version. Such a voter must not run, because it would elect itself and fork the store.
 		if restored := len(old.voters()) == 1 && old.votes(id) && r.Version > old.Version+1; restored {
 			m.discard("its data is older than the store, as after the restore of a disk image")
 		} else if !listed {
@@ -146,10 +146,12 @@ func (m *Manager) failed(err error, crashed bool) {
 	}
 }
 
-// mayResume reports whether the member may start now. It delays only the member's first start after the supervisor has
-// started, because the disk may have been restored from an old image. The member would then have forgotten entries that
-// it acknowledged, and its vote could elect a leader that lacks those entries. So the node waits for its peers' rosters.
-// If the other voters form a majority, it lets them elect a leader first.
+// mayResume reports whether the member may start now. Only the member's first start after the supervisor's start is
+// delayed. The node first waits for its peers' rosters, and if the other voters form a majority, it lets them elect a
+// leader.
+//
+// The delay guards against a disk that was restored from an old image. The member would then have forgotten entries
+// that it had acknowledged, and its vote could elect a leader that lacks those entries.
 func (m *Manager) mayResume() bool {
 	waited := time.Since(m.opened)
 	if m.noQuorum == nil || m.exits > 0 || waited > deferFor {

@@ -103,8 +103,8 @@ func (l launch) start() (*process, error) {
 }
 
 // assignData gives the data directory to the store's user, and returns that user. The result is nil if the process must
-// run as lbd's user, and depends only on whether the directory itself can be chowned. The files inside are not
-// consulted, because an earlier store process controlled them.
+// run as lbd's user, for example because lbd may not change the directory's owner. The files in the directory play no
+// part in that decision, because an earlier store process controlled them and is not trusted.
 func (l launch) assignData() (*privilege.User, error) {
 	as := account()
 	if as == nil || errors.Is(os.Chown(l.dataDir, int(as.UID), int(as.GID)), unix.EPERM) { // as in some containers

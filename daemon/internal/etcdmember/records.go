@@ -70,8 +70,9 @@ func supersede(a, b identity) identity {
 }
 
 // rivals reports whether the two stores were created independently. That is the case if the store with lower precedence
-// was created in this cluster without knowledge of the other store. The ages of rivals do not show which store is the
-// right one. For example, most nodes may have been reinstalled while the last node of the older store was down.
+// was created in this cluster without knowledge of the other store. Between rivals, the older store is not always the
+// right one. For example, most nodes may have been reinstalled and have created a new store, while the last node of the
+// old store was down.
 func rivals(a, b identity) bool {
 	if precedence(a, b) > 0 {
 		a, b = b, a
@@ -107,8 +108,8 @@ type support struct {
 }
 
 func (m *Manager) support(store identity) support {
-	// Build this node's record here, since the record may not be published yet. Use hadQuorum, so that an election does
-	// not change the choice.
+	// Build this node's record here, since the record may not be published yet. Take Serving from hadQuorum instead of
+	// the current state, so that the brief loss of quorum during an election does not change the choice of store.
 	all := []record{{Store: m.saved.Store, Member: m.saved.Member, Roster: m.saved.Roster, Serving: !m.hadQuorum.IsZero()}}
 	for name, p := range m.peers {
 		if p.alive && name != m.opts.Node {

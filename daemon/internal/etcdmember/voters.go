@@ -75,7 +75,7 @@ func next(seats []seat, spares []spare) step {
 	switch {
 	case learner >= 0 && seats[learner].Started && seats[learner].working:
 		if len(voters) >= want && first.replaceable() && !first.working {
-			return dismiss(first, voters) // remove before promoting, because more voters need a larger majority
+			return dismiss(first, voters) // remove the broken voter first, because an extra voter would raise the majority
 		}
 		return step{promote, seats[learner].member}
 	case learner < 0 && lasting < want && len(spares) > 0:
@@ -100,8 +100,9 @@ func wanted(voters []seat, nodes int) int {
 	return 3
 }
 
-// blocksMaintenance reports whether the store would lose its quorum when the leaving voters stop. If the quorum would
-// survive, a leaving voter keeps its vote, so that the vote counts again as soon as the voter is back.
+// blocksMaintenance reports whether the store would lose its quorum when the leaving voters stop. Only then do they
+// have to give up their votes. Otherwise a leaving voter stays a member, and its vote counts again as soon as it is
+// back.
 func blocksMaintenance(voters []seat) bool {
 	staying := len(filter(voters, seat.stays))
 	return slices.ContainsFunc(voters, seat.leaves) && staying > 0 && staying <= len(voters)/2

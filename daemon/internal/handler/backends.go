@@ -241,8 +241,8 @@ func backendProblems(c *config.Config, pools []admin.Pool, backends []admin.Back
 	return all
 }
 
-// relateProblems sets PartOf where one fault causes several problems. The main problem, which carries the cause and the
-// fix, is the one for the first backend that is down. The problems of these objects point to the main problem:
+// relateProblems sets PartOf where one fault causes several problems. The problem of the first backend that is down
+// becomes the main problem, and carries the cause and the fix. PartOf points to the main problem from the problems of:
 //   - backends that fail in the same way
 //   - the same server in other pools
 //   - the backend's pool, if no usable backend is left
@@ -283,8 +283,9 @@ const kindUnusable = "unusable"
 // checks need is added to returnTime.
 const returnTime = 10 * time.Second
 
-// awaitChecks turns the problems of freshly undrained backends into notes. The reason is that a deploy restarts a
-// drained server and undrains it at once, while the health check still shows the failure from the restart.
+// awaitChecks turns the problems of freshly undrained backends into notes. A deploy typically drains a server, restarts
+// it, and undrains it at once. At that moment the health check still shows the failure from the restart, although
+// nothing is wrong.
 func awaitChecks(s *admin.Status, c *config.Config, events []lb.Event, now time.Time) {
 	undrained := map[string]time.Time{}
 	for _, e := range events {

@@ -280,8 +280,8 @@ func nodesOf(s *node.Snapshot, stats stats.Stats) []admin.Node {
 	return all
 }
 
-// differs returns the part of a peer's state that differs from this node: the current epoch or the objects. Different
-// views alone do not count, because each node decides for itself when to remove earlier epochs.
+// differs returns the part of a peer's state that differs from this node: the current epoch or the objects. A
+// difference in the earlier epochs does not count, because each node decides for itself when to remove them.
 func differs(theirs, own node.ConfigStatus, views bool) string {
 	epochs := views
 	if theirs.Epoch != 0 && own.Epoch != 0 { // a starting node has no epoch yet
@@ -292,7 +292,7 @@ func differs(theirs, own node.ConfigStatus, views bool) string {
 		return "epoch"
 	case theirs.DiffersFrom(own) != nil:
 		return "objects"
-	// Equal parts suffice, because the two files may differ in comments.
+	// The digests of all parts are equal. Do not compare the whole texts, because the two files may differ in comments.
 	case theirs.Parts != nil && own.Parts != nil && own.Owner == datadir.OwnedFile:
 	case theirs.Objects != own.Objects && !theirs.Witness && !own.Witness:
 		return "objects"

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// addressWatch tracks the host's own addresses. A listener's address is not a VIP if it is one of these addresses.
+// addressWatch tracks the host's own addresses. The node needs them to recognise VIPs: a listener that binds one of the
+// host's own addresses has no VIP.
 type addressWatch struct {
 	list   []netip.Addr // from the last successful read
 	readAt time.Time

@@ -80,13 +80,13 @@ func (n *Node) overrideUpcoming(ctx context.Context, c *config.Config) (done fun
 	}
 	n.doUnlessStopped(func() { n.upcoming = c })
 	if n.Turn() == nil {
-		_ = n.awaitOverrides(ctx) // a worker that is late also delays the update
+		_ = n.awaitOverrides(ctx) // ignore a timeout; the update that follows waits for a late worker too
 	}
 	return func() { n.doUnlessStopped(func() { n.upcoming = nil }) }
 }
 
-// checkOverriddenByName rejects a command that would cancel a host name's override for just one of the name's
-// addresses.
+// checkOverriddenByName rejects a command that tries to cancel an override for a single address, when the override was
+// set on a host name. For example, a drain of app.example.com:80 cannot be ended for only one of that name's addresses.
 func (n *Node) checkOverriddenByName(c *config.Config, id lb.BackendID, cancels bool) error {
 	if name, ok := namedBackends(c)[id]; ok && cancels && n.backends.State().Has(name) && !n.backends.State().Has(id) {
 		return fail(Conflict, "repeat the command with "+name.String(), "backend %s has an override that was set on its host name", id)

@@ -124,7 +124,7 @@ func (n *Node) awaitNodes(ctx context.Context, r override.Receipt, only string) 
 	n.await(ctx, func() ([]api.NodeResult, bool) {
 		var unreachable []string
 		pending, unreachable = n.backends.Confirmations(r)
-		if only != "" { // the other nodes only keep a copy
+		if only != "" { // the override affects only that node; the other nodes just store a copy
 			pending = slices.DeleteFunc(append(pending, unreachable...), func(name string) bool { return name != only })
 		}
 		return nil, len(pending) > 0
@@ -157,7 +157,7 @@ func (n *Node) BackendDrain(ctx context.Context, id lb.BackendID) ([]api.DrainPr
 // followBackendOverrides passes the running configuration to the override controller, and reads back the overrides in
 // force. Called by run.
 func (n *Node) followBackendOverrides() {
-	if n.running.trial == nil { // an unconfirmed removal may be reverted, so the removal must not end an override
+	if n.running.trial == nil { // wait for the confirmation: a backend that was removed on trial may come back, and needs its override
 		n.backends.Configure(n.running.config, n.running.owner == datadir.OwnedShared)
 	}
 	n.overrides.Backends = n.overridesInForce()

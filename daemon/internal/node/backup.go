@@ -22,8 +22,8 @@ type BackupOverrides struct {
 	Canaries  map[string]canary.Decision   `json:"canaries,omitempty"`
 }
 
-// CheckBackup rejects a backup taken on a witness, because restoring such a backup would close the listeners on all
-// nodes.
+// CheckBackup rejects a backup taken on a witness. A witness has no listeners, so restoring its backup would close the
+// listeners on all nodes.
 func (lc *Lifecycle) CheckBackup() error {
 	if lc.replica != nil && lc.current().isWitness() {
 		return onWitness(Conflict)

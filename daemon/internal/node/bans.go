@@ -52,7 +52,7 @@ func (n *Node) Ban(ctx context.Context, c api.BanCommand, a api.ChangeOptions) (
 		return api.BanResult{}, err
 	}
 	result.Nodes = n.confirmBan(ctx, banRequest{network, c.Remove, change})
-	if !c.Remove && errors.Is(ctx.Err(), context.Canceled) { // repeating a ban is harmless, but repeating a removal would fail
+	if !c.Remove && errors.Is(ctx.Err(), context.Canceled) { // errStopping makes the client retry, which is safe only for adding a ban
 		return api.BanResult{}, errStopping
 	}
 	if why := n.Snapshot().WhyBlocked(network.Addr()); c.Remove && why != "" {

@@ -61,8 +61,9 @@ func (e *exemptions) conflict(network netip.Prefix) string {
 	return ""
 }
 
-// banView caches which bans are active on this node, together with the inputs from which that result was computed. Each
-// node reapplies its exemptions whenever they change, so a ban does not block even a backend that was added later.
+// banView caches which bans are active on this node, together with the inputs from which that result was computed. The
+// result is recomputed whenever the exemptions change. For example, if an operator adds a backend in a banned network,
+// the ban stops being active.
 type banView struct {
 	state  *ban.State
 	config *config.Config

@@ -45,9 +45,9 @@ type edit struct {
 	next func(running) (source, error)
 }
 
-// boot applies the first configuration. If the text is unchanged, the generation stays the same, because adopted
-// workers already serve that generation. boot never rejects a configuration as harmful, because failing to start would
-// be worse.
+// boot applies the first configuration. If the text is the same as in the previous process, the generation stays the
+// same too, because the workers adopted from that process already serve that generation. Unlike an edit, boot accepts a
+// harmful configuration, because failing to start would be worse.
 func (lc *Lifecycle) boot(ctx context.Context) error {
 	first := lc.current()
 	lastGood := first.withContents(running{}, lc.lastGoodFiles())
@@ -279,7 +279,7 @@ func (lc *Lifecycle) finish(ctx context.Context, then running, e edit, done api.
 	}
 	done.Generation, done.Changed, done.Trial = then.name(), true, then.shownTrial()
 	lc.log.Info("configuration changed", "generation", then.name(), "action", e.action, "by", e.By, "differences", len(done.Changes))
-	// After a commit, the store's watch wakes the replica.
+	// Wake the replica, unless the change was committed to the store. In that case the store's watch wakes the replica.
 	if committed := e.follows || e.commit != nil && then.trial == nil; lc.replica != nil && !committed {
 		lc.replica.Wake()
 	}
@@ -317,7 +317,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	if err := then.checkComplete(now); err != nil {
 		return then, err
 	}
-	if e.action == reloadAction && lc.origin.CheckKeys != nil { // the next start would fail on a file that does not pass this check
+	if e.action == reloadAction && lc.origin.CheckKeys != nil { // a bad key file would make the next start fail
 		if err := then.listed.CheckKeyFile(Reader(then.file), lc.origin.CheckKeys); err != nil {
 			return then, &Error{Kind: Rejected, Text: refusal(err, inUse), Err: err}
 		}
@@ -334,7 +334,7 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	}
 	last := lc.current() // the configuration `now` may name files that this node has not read
 	sameSet := then.shared == last.shared && len(then.sent) == 0
-	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile // this diff previews a reload
+	rereads := e.action == reloadAction || e.action == diffAction && then.owner == datadir.OwnedFile // a diff of the file previews a reload
 	switch {
 	case !rereads && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed):
 		then = lc.withFilesOf(then, last)
@@ -376,10 +376,10 @@ func (lc *Lifecycle) switchTo(ctx context.Context, then running, e edit) ([]api.
 		if unsaved != nil {
 			return unsaved
 		}
-		// Take the steering lock as late as possible, so that a failover never waits for a build, the store or the
-		// disk. This point is still early enough, because the supervisor changes its sockets only afterwards. The lock
-		// is held until run uses the new configuration, because the new sockets must not be steered with the old
-		// configuration's VIPs.
+		// Take the steering lock as late as possible, because a failover needs that lock and must not wait for a build,
+		// the store or the disk. It is safe to take the lock only now, because the supervisor has not changed its
+		// sockets yet. Keep the lock until run uses the new configuration. Otherwise run could steer the new sockets
+		// with the old configuration's VIPs.
 		release = lc.host.holdSteering()
 		return nil
 	})

@@ -25,13 +25,14 @@ type knownFile struct {
 	serverNames []string          // the names for which workers select leaf
 }
 
-// stableAfter is how old a file must be before its stamp is trusted to identify the content. The delay is needed
-// because a newer file could be written again and keep the same timestamp.
+// stableAfter is how old a file must be before lbd trusts that an unchanged stamp (see the type stamp) means unchanged
+// content. Timestamps are coarse, so a file that was written very recently could be written again and keep the same
+// timestamp.
 const stableAfter = 2 * time.Second
 
 // withFiles returns a copy of r with the file contents filled in. A file that is unreadable, invalid or harmful keeps
-// the content that it has in last, and badFiles says why. refused is true if a file was rejected as harmful. Such a
-// verdict can change as time passes.
+// the content that it has in last, and badFiles says why. refused is true if a file was rejected as harmful. The same
+// file may be accepted later, because the verdict depends on the current time.
 func (lc *Lifecycle) withFiles(r, last running) (_ running, refused bool) {
 	then := lc.readFiles(r, last, nil)
 	if then.filesDigest == last.filesDigest {
@@ -93,9 +94,9 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 	return lc.withContents(r, last, contents)
 }
 
-// canDoWithout reports whether an edit may proceed although r has bad files. The edit may proceed if the bad files are
-// on this node's disk and their previous content is available, because a failed download must not block unrelated
-// edits. A file that a client sent with the edit must always take effect.
+// canDoWithout reports whether an edit may proceed although some of r's files are bad. It may if the bad files come
+// from this node's disk and their previous content is still available. For example, a failed download of a block list
+// must not prevent an edit of a route. But if the client sent a bad file with the edit, the edit may not proceed.
 func (r running) canDoWithout(last running) bool {
 	if !r.listed.HasFiles(r.contents) {
 		return false
@@ -121,8 +122,8 @@ func listingOf(name string, f api.File) []byte {
 	return nil
 }
 
-// withFilesOf replaces withFiles when r names the same files as last. It reuses the contents in last, and relies on
-// runFiles to notice changed files.
+// withFilesOf is a shortcut for withFiles, for the case that r names the same files as last. It reuses the contents in
+// last without reading the disk. If a file has changed, runFiles notices that later.
 func (lc *Lifecycle) withFilesOf(r, last running) running {
 	contents := maps.Clone(last.contents)
 	maps.DeleteFunc(contents, func(name string, _ []byte) bool { return config.IsObtained(name) })

@@ -52,8 +52,9 @@ func (lc *Lifecycle) follow(c *config.Config) {
 	}
 }
 
-// find adds the discovered backends to a configuration. find briefly waits for a new source to respond, because the
-// source's pool would otherwise reject the first requests. Without a response, the pool has only the listed backends.
+// find adds the discovered backends to a configuration. If a discovery source is new, find briefly waits for its first
+// response. Without that wait, the pool would start without the source's backends, and might reject the first requests.
+// If no response arrives in time, the pool starts with only the backends that the configuration lists.
 func (lc *Lifecycle) find(ctx context.Context, r *running) {
 	r.config, r.found = r.listed, nil
 	if lc.finder == nil {
@@ -100,8 +101,9 @@ func (n *Node) RefreshNames(pool string) {
 }
 
 // withoutGoneNames removes the addresses of host names that no longer exist, because those addresses may be reassigned
-// to another application. There are two exceptions, in case DNS itself is at fault. A pool is never emptied. And pools
-// with "balance: first" are left alone, so that writes do not move to another backend.
+// to another application. DNS itself may be at fault, though, so the addresses are kept in two cases:
+//   - Removing them would leave the pool empty.
+//   - The pool has "balance: first", where removing a backend could move the writes to another backend.
 func withoutGoneNames(p *config.Pool, found []config.Backend, sources []api.SourceStatus) []config.Backend {
 	if p.Names == nil || p.OneAtATime() {
 		return found

@@ -63,7 +63,7 @@ func withOtherErrors(unread error, text []byte, o config.Options) error {
 	return config.Errors(slices.SortedStableFunc(slices.Values(slices.Concat(all, more)), byLine))
 }
 
-// NotBlank rejects an empty file, because such a file is more likely the result of a failed write than intended.
+// NotBlank rejects an empty file. An empty file is rarely intended, and usually means that a write has failed.
 func NotBlank(file string, text []byte) error {
 	if len(bytes.TrimSpace(text)) > 0 {
 		return nil
@@ -172,8 +172,9 @@ func (lc *Lifecycle) peerHoldsSharedConfig() bool {
 	return slices.ContainsFunc(lc.documentPeers(), func(p sharedconfig.Peer) bool { return p.Holds })
 }
 
-// Release makes the configuration file own the objects again, using the file's current text. Unless discard is set, the
-// file must match the running configuration, because changes made only in the shared configuration would be lost.
+// Release makes the configuration file own the objects again, using the file's current text. Any change that exists
+// only in the shared configuration is lost in a release. Release therefore fails if the file differs from the running
+// configuration, unless discard is set.
 func (lc *Lifecycle) Release(ctx context.Context, discard bool, a api.ChangeOptions) (api.ChangeResult, error) {
 	return lc.changeHere(ctx, edit{action: "release", ChangeOptions: a, mustMatch: !discard, next: func(now running) (source, error) {
 		if now.owner == datadir.OwnedFile {

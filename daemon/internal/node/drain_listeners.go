@@ -35,7 +35,7 @@ func (d *listenerDrain) isClosed() bool { return d.closed }
 // DrainListener starts or ends the drain of a listener. To end a drain, it first reopens the sockets. If they cannot be
 // opened, the listener stays drained.
 func (n *Node) DrainListener(ctx context.Context, name string, drain bool, a api.ChangeOptions) error {
-	if !drain { // a concurrent configuration change would still treat the listener as drained
+	if !drain { // block configuration changes, because they would still treat the listener as drained
 		if err := n.AwaitServing(ctx); err != nil {
 			return err
 		}

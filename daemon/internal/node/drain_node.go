@@ -11,8 +11,8 @@ import (
 // cutTime is how long the workers get to close the remaining connections of an overdue drain.
 const cutTime = 5 * time.Second
 
-// quietTime is how long a node must have no connection before it counts as empty. A single count of zero is not enough,
-// because short connections may come and go between two counts, until the load balancer in front stops sending traffic.
+// quietTime is how long a node must have no connection before it counts as empty. A single count of zero is not enough.
+// A load balancer in front of the node may still be sending short connections, which open and close between two counts.
 const quietTime = 5 * time.Second
 
 // nodeDrain is the drain of this node.
@@ -85,7 +85,7 @@ func (n *Node) tickNodeDrain() bool {
 func (n *Node) countNodeConnections(s stats.Stats) {
 	d := &n.nodeDrain
 	if d.leaving && n.opts.Cluster == nil {
-		s.Connections -= s.NATFlows // NAT flows continue without lbd, and no other node would take new ones
+		s.Connections -= s.NATFlows // do not wait for NAT flows: they outlive lbd, and new ones keep arriving on a standalone node
 	}
 	if d.done != nil && n.setEmpty(&d.drain, d.isQuiet(s, n.opts.Now())) {
 		d.finish()

@@ -59,9 +59,9 @@ func (e *Error) Public() string {
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// errStopping tells the client to resend its command to the next supervisor. A command that has already taken effect
-// may return errStopping only if the command is idempotent, like a drain. Any other command must pass its error through
-// afterEffect.
+// errStopping tells the client to resend its command to the next supervisor, so the command may run twice. That is
+// harmless for an idempotent command, such as a drain. If any other command has already taken effect, it must pass its
+// error through afterEffect.
 var errStopping = fail(Restart, "repeat the command", "lbd is stopping")
 
 // afterEffect turns a Restart error into a Late error, so that the client does not repeat a command that would act

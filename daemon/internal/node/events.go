@@ -19,8 +19,9 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// ringSize is how many events the ring holds. A full ring drops its oldest routine event if it holds more than
-// maxRoutine routine events. Otherwise it drops its oldest event of any kind.
+// ringSize is how many events the ring holds. When the ring is full, one event must make room for each new event. If
+// more than maxRoutine of the events are routine, the oldest routine event is dropped. Otherwise the oldest event of
+// any kind is dropped.
 const (
 	ringSize   = 1024
 	maxRoutine = ringSize / 8

@@ -56,8 +56,9 @@ const (
 	maxChecks       = 5                // a file that keeps changing is read anyway after this many checks
 )
 
-// stamp identifies the state of a file. Two writes within one tick of the file system's clock can give equal stamps.
-// Equal stamps do no harm here, because a file is read only when its stamp has not changed between two checks.
+// stamp holds the metadata by which lbd notices that a file has changed. Two writes within one tick of the file
+// system's clock can give equal stamps. The watcher does not miss the second write, because it waits until a stamp has
+// stayed the same between two checks before the file is read.
 type stamp struct {
 	device, inode     uint64
 	size              int64

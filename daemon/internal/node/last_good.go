@@ -16,8 +16,8 @@ import (
 // When a file becomes invalid, a running node keeps using the file's previous content. To allow the same after a
 // restart, data_dir holds a copy of the files that the workers use from this node's disk.
 
-// lastGoodFiles returns the file contents that were in use before this process started. They come from the copy in
-// data_dir, except that the files that adopted workers still serve take precedence.
+// lastGoodFiles returns the file contents that were in use before this process started. If the adopted workers still
+// serve a file, their version is returned. All other files come from the copy in data_dir.
 func (lc *Lifecycle) lastGoodFiles() map[string][]byte {
 	var set *sharedfiles.Set
 	data, err := lc.dataDir.ReadLastGood()

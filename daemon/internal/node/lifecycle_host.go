@@ -43,8 +43,9 @@ func (n *Node) use(r running) {
 	}
 }
 
-// fullState returns the state for workers that replace adopted workers during boot. Unlike a node's first workers,
-// these replacements get traffic at once, so they need the saved health of the backends.
+// fullState returns the state for new workers that replace the previous supervisor's workers during boot. These
+// replacements get traffic at once, unlike the first workers of a node that starts from scratch. Their state therefore
+// includes the saved health of the backends.
 func (n *Node) fullState() state.State {
 	n.updateNodeDrain()
 	return plan.Derive(n.observeAll()).State

@@ -7,8 +7,9 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// liveness tracks how long this node has been without a live slot. The node gives up its rows only after
-// slotsGoneAfter, so restarting a worker moves no traffic.
+// liveness tracks how long this node has been without a live slot, that is, without listening sockets that take new
+// connections. The node gives up its rows of the forwarding table only after slotsGoneAfter. A worker that restarts
+// within that time therefore moves no traffic to other nodes.
 type liveness struct {
 	goneSince  time.Time // zero while there is a live slot
 	gone       bool      // no live slot for slotsGoneAfter, or none since startup

@@ -195,9 +195,10 @@ func (s *State) rejectBlank() {
 	}
 }
 
-// checkEdit rejects a changed file that an earlier reload has rejected, or that looks truncated. On a cluster member, a
-// file without listeners and services does not count as truncated, because the operator may have removed those sections
-// in order to follow the shared configuration.
+// checkEdit checks a configuration file that has changed since the last generation. It rejects the file if an earlier
+// reload has rejected the same edit, or if the file looks truncated because it has no listeners and no services. The
+// test for truncation is skipped on a cluster member, whose operator may have removed those sections in order to follow
+// the shared configuration.
 func (s *State) checkEdit() error {
 	refused := checkRefused(s.dir, []byte(s.current.Settings), s.source.settings)
 	if refused == nil && (!LooksTruncated(s.config) || s.config.Cluster != nil) {
@@ -225,9 +226,10 @@ func (s *State) isEdited() bool {
 // CanFallBack reports whether FallBack has another text to offer.
 func (s *State) CanFallBack() bool { return !s.isRetry && (s.isEdited() || s.refused != nil) }
 
-// FallBack switches to the other text, after the selected one has failed to start. why is that failure. The other text
-// is usually the one that ran last. But if that was selected because a reload had rejected the file, FallBack switches
-// to the file, since failing to start would be worse.
+// FallBack selects another configuration text after the first choice has failed to start. why is that failure. Usually
+// the first choice was the file, and FallBack selects the text that ran last. But if a reload had rejected the file,
+// the first choice was already the text that ran last. FallBack then selects the rejected file, because running it is
+// better than not starting.
 func (s *State) FallBack(why error) (err error) {
 	s.isRetry = true
 	if s.refused == nil {

@@ -344,8 +344,9 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 }
 
-// catchUp briefly waits for the other nodes' records. While this node was down, a backend may have been drained or a
-// canary rolled back. Without the records, the first workers could still send requests there.
+// catchUp briefly waits for the other nodes' gossip records. While this node was down, a backend may have been drained
+// or a canary rolled back. Without the records, the first workers would not know this, and could send requests to that
+// backend or canary.
 func (n *Node) catchUp(ctx context.Context) {
 	if n.opts.CatchUp == nil {
 		return

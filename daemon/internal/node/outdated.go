@@ -74,7 +74,7 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	}
 	until := c.holdUntil
 	if slices.ContainsFunc(n.opts.Cluster.Peers(), func(p api.Peer) bool { return serves(p) && peers[p.Name].Runs.IsZero() }) {
-		until = until.Add(storeTime) // such a peer reports its revision only in the store
+		until = until.Add(storeTime) // this peer does not gossip its revision, so wait for the store
 	}
 	waits := unsure && now.Before(until) || c.outdated != "" && slices.ContainsFunc(n.opts.Cluster.Peers(), serves)
 	if !waits {
@@ -102,8 +102,8 @@ func (n *Node) whyOutdated(peers map[string]ConfigStatus) string {
 	return ""
 }
 
-// lags reports whether revision own is older than revision other. The result is false unless the two revisions are
-// related and a store has ordered them.
+// lags reports whether revision own is older than revision other. It returns false if the two cannot be compared,
+// because they are unrelated or because one of them does not come from a store.
 func lags(own, other state.Revision) bool {
 	return !own.Generation.IsZero() && !other.Generation.IsZero() && !own.Unrelated(other) && own.Compare(other) < 0
 }

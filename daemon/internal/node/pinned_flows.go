@@ -51,9 +51,12 @@ func (n *Node) observeFlows(epochs []steering.Epoch) (published map[string][]uin
 	return s.ledger.Flows(), n.awaitsFlows(now)
 }
 
-// awaitsFlows reports whether some node's pinned flows may still be unknown. The result is also true while a peer is
-// cut off. That peer's beacons may reach only this node, so this node must keep the other nodes from resetting the
-// peer's connections. This node does so by using a view that differs from the other nodes' view.
+// awaitsFlows reports whether some node's pinned flows may still be unknown. While the result is true, this node
+// deliberately advertises a membership view that differs from all others. A view mismatch stops all nodes from
+// resetting connections that they do not know.
+//
+// The result is also true while a peer is cut off. The beacons that show that the peer is alive may reach only this
+// node, so the other nodes might otherwise reset the peer's connections.
 func (n *Node) awaitsFlows(now time.Time) bool {
 	return n.pinned.ledger.Awaits(now) || len(n.cutOffPeers()) > 0
 }
@@ -155,8 +158,9 @@ func (n *Node) publishPinnedFlows(epochs []steering.Epoch, found []steering.Pinn
 }
 
 // rebalance selects the connections to drain. A connection qualifies if its epoch is forgotten, or was replaced at
-// least rebalanceAfter ago. If more than movedAtOnce qualify, rebalance picks at random. A fixed order would not do,
-// because tunnels never drain, and so could fill the list every time.
+// least rebalanceAfter ago. If more than movedAtOnce qualify, rebalance picks at random. The choice is random because
+// tunnelled connections never drain. With a fixed order, they could fill the list every time, and the other connections
+// would never be picked.
 //
 // rebalance also schedules the next examination for no later than the moment when an epoch's age reaches rebalanceAfter
 // or retention.FreshFor.

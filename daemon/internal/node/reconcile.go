@@ -144,8 +144,9 @@ func hasNewCheck(p *config.Pool, before *config.Config) bool {
 func (n *Node) withoutNewChecks(up map[string]state.AddressSet, failing map[lb.BackendID]lb.Health) map[string]state.AddressSet {
 	n.newChecks.expire(n.opts.Now())
 	for _, p := range n.running.config.Pools {
-		// Deleting a pool from the map makes the backends that have passed look unchecked, and state.Select prefers a
-		// busy backend to unchecked backends. So a pool with a busy backend is not deleted.
+		// Do not delete a pool that has a busy backend. The deletion would make the backends that have passed look
+		// unchecked. state.Select prefers a busy backend to an unchecked one, so the traffic would go to the busy
+		// backend.
 		isBusy := func(b *config.Backend) bool { return failing[b.ID(p.Name)] == lb.Busy }
 		if _, isNew := n.newChecks[p.Name]; isNew && up[p.Name].Len() < len(p.Backends) && !slices.ContainsFunc(p.Backends, isBusy) {
 			delete(up, p.Name)

@@ -9,8 +9,9 @@ import (
 	"github.com/cirque-lb/lb/internal/config"
 )
 
-// When a reload rejects an edit, the edit is still in the file, and would take effect at an upgrade or at a restart
-// after a crash. data_dir therefore records the rejection until a later reload passes the review.
+// When a reload rejects an edit, the edit is still in the file. A new supervisor reads that file, so an upgrade or a
+// restart after a crash could put the rejected edit into effect. To prevent this, data_dir records the rejection until
+// a later reload passes the review.
 
 // editID returns the first line of the rejection record. That line identifies the edit by digests of the old and the
 // new text.

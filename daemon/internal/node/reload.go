@@ -106,8 +106,8 @@ func changedKeys(all ...setting) (keys []string) {
 	return keys
 }
 
-// restartKeys returns the changed keys that need a full restart. They cannot change otherwise, because a new supervisor
-// uses these keys to find its predecessor's state, and lbctl uses them to find the supervisor.
+// restartKeys returns the changed keys that need a full restart. An upgrade cannot change these keys, because a new
+// supervisor uses them to find its predecessor's state, and lbctl uses them to find the supervisor.
 func restartKeys(booted, c *config.Config) []string {
 	if booted.Node.RunDir != c.Node.RunDir {
 		return []string{"node.run_dir"} // the default admin.socket changes with run_dir, so name only run_dir

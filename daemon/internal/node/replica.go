@@ -24,9 +24,9 @@ const verdictTime = 5 * time.Second
 
 var statusTopic = gossip.Topic[ConfigStatus]{Spec: gossip.Config}
 
-// ConfigStatus is what a node publishes about its configuration, for the other nodes to show in their status. Runs,
-// Document, Revision and Objects stay zero as long as the node can report its revision through the store, so that edits
-// cause no gossip.
+// ConfigStatus is what a node publishes about its configuration, for the other nodes to show in their status. The
+// fields Runs, Document, Revision and Objects change with every edit. To spare the gossip that each edit would cause, a
+// node leaves them zero as long as it can report its revision through the store.
 type ConfigStatus struct {
 	Runs             Generation     `json:"runs,omitzero"`
 	Owner            datadir.Owner  `json:"owner"`
@@ -59,7 +59,7 @@ func (r running) local() sharedconfig.Local {
 	l := sharedconfig.Local{Revision: r.revision, Text: r.objects, Files: r.shared, Trial: r.trial != nil, Released: r.released}
 	l.Independent = r.owner == datadir.OwnedFile && r.fileHasObjects
 	if r.isWitness() {
-		l.Released = math.MaxUint64 // so that no adoption on another node switches the witness over
+		l.Released = math.MaxUint64 // a witness keeps its own file, even when another node adopts a shared configuration
 	}
 	return l
 }

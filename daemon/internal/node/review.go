@@ -101,8 +101,8 @@ func fileNote(file, hint, message string) *config.Error {
 	return note
 }
 
-// without returns the notes that are not also in existing. These are left out because a fault that is already there
-// must block neither other edits nor its own repair.
+// without returns notes minus the entries that are also in existing. A fault that the running configuration already has
+// must not block an edit, because the edit may be unrelated to the fault, or may be repairing it.
 func without(notes, existing config.Errors) config.Errors {
 	known := map[string]bool{}
 	for _, n := range existing {

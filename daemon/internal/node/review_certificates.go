@@ -16,8 +16,9 @@ import (
 const (
 	// clockSkew is how far in the future a certificate's validity may start, since this node's clock may be slow.
 	clockSkew = time.Hour
-	// lastMinutes is the period before a certificate's expiry in which lbd accepts a renewal even if the renewal drops
-	// a host name. If lbd rejected the renewal so late, all the certificate's names would soon fail.
+	// lastMinutes is the final period before a certificate expires. In this period, lbd accepts a renewal even if the
+	// renewal drops a host name. Losing that one name is better than keeping the old certificate, which is about to
+	// expire for all its names.
 	lastMinutes = 10 * time.Minute
 )
 

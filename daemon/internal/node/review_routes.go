@@ -25,7 +25,7 @@ func lostRoutes(before, after *config.Config) config.Errors {
 func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 	dead := map[string]bool{}
 	for pools := range after.config.Destinations {
-		// LostPools reports pools that served before.
+		// Skip pools that had a usable backend before the edit. If they have lost it, lostPools reports them.
 		if slices.ContainsFunc(pools, after.serves) || slices.ContainsFunc(pools, before.serves) {
 			continue
 		}

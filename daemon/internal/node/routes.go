@@ -17,9 +17,9 @@ type routes struct {
 	addresses []netip.Addr
 }
 
-// announceRoutes passes changed routes to the BGP speaker. After lbd restarts, the routers may still hold the previous
-// process's routes. The starting node is not ready yet, and so would withdraw those routes. To avoid that,
-// announceRoutes briefly waits for the workers.
+// announceRoutes passes changed routes to the BGP speaker. After lbd restarts, announceRoutes first waits briefly for
+// the workers. The routers may still hold the previous process's routes, and a node that is not ready yet would
+// withdraw those routes.
 func (n *Node) announceRoutes(d plan.Desired) {
 	r := &n.routes
 	if n.opts.Speaker == nil || !r.sent && !d.Ready && !d.State.Draining && n.isStarting() {

@@ -39,8 +39,8 @@ func (r running) name() Generation {
 	switch g := r.revision.Generation; {
 	case g.IsZero():
 		return r.generation
-	// If the trial is reverted, another text gets the same number. An --if-match with the trial's name must not match
-	// that text.
+	// Give an unconfirmed change a name of its own. If the change is reverted, the next edit reuses its number, and an
+	// --if-match that names the unconfirmed change must not match that edit.
 	case r.trial != nil:
 		return Generation{Counter: g.Counter + 1, Node: r.generation.Node + "+unconfirmed"}
 	default:
@@ -48,8 +48,8 @@ func (r running) name() Generation {
 	}
 }
 
-// shownTrial returns the trial as operators see it. The Back generation in the result is named in the same way as by
-// running.name.
+// shownTrial returns the trial as operators see it. In the result, Back holds the name that operators know for that
+// generation; see running.name.
 func (r running) shownTrial() *api.Trial {
 	if r.trial == nil || r.revision.Generation.IsZero() {
 		return r.trial

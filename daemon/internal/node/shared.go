@@ -35,8 +35,9 @@ func (lc *Lifecycle) changeShared(ctx context.Context, e edit) (done api.ChangeR
 	}
 	result, err := lc.replica.Edit(ctx, q, func(a *sharedconfig.Attempt) (err error) {
 		began := time.Now()
-		// The edit's result includes the head revision, so the workers usually need not build the head revision first.
-		// A trial is the exception, because the node may have to revert to the head revision.
+		// Usually there is no need to apply the store's newest revision (the head) first, because the edit builds on
+		// the head and so includes it. An edit with --confirm is an exception: without a confirmation, the node has to
+		// revert to the head.
 		if now := lc.current(); e.Confirm > 0 || now.trial != nil || now.owner == datadir.OwnedFile {
 			_ = lc.applyRevision(ctx, a.Head) // ignore an error, since this edit may fix its cause
 		}
@@ -161,7 +162,7 @@ func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconf
 	}
 	reports, err := lc.replica.Reports(ctx) // includes stopped nodes
 	for name, r := range reports {
-		gone := r.Removed && now.released == head.Generation.Counter // a removed node still counts if it ran edits that this node never ran
+		gone := r.Removed && now.released == head.Generation.Counter // ignore a removed node, unless it ran edits that this node lacks
 		if name != lc.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
 		}

@@ -178,8 +178,8 @@ func fileDifferences(old, then running) (all []api.Difference) {
 	return all
 }
 
-// droppedNames describes the names that a replacement certificate no longer covers, or returns "". With a catch-all
-// route, only the operator knows whether those names matter.
+// droppedNames describes the names that a replacement certificate no longer covers, or returns "". The names are shown
+// because a catch-all route may serve any of them, so only the operator knows whether clients still use them.
 func droppedNames(old, then *knownFile) string {
 	if old == nil || then == nil || old.leaf == nil || then.leaf == nil {
 		return ""

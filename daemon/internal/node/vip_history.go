@@ -14,9 +14,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A connection that starts while its VIP is partially deployed or withdrawn ends up on a node that does not own the
-// connection's row. Until that node has published the connection, a mark on the VIP tells the fast path to look for the
-// connection on other nodes. A file preserves the marks for the next supervisor.
+// Normally a connection is served by the node that owns the connection's row in the forwarding table. But if the
+// connection starts while its VIP is partially deployed or withdrawn, it ends up on another node. That node publishes
+// the connection as a pinned flow, which takes a while. In the meantime, a mark on the VIP tells the fast path to look
+// for the connection on other nodes. A file preserves the marks for the next supervisor.
 
 // markFor is how long a VIP stays marked after it has stopped being partially deployed or withdrawn. The period starts
 // again whenever some node is unable to publish a connection.

@@ -13,16 +13,17 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// spreadTime is how long all peers are assumed to serve a VIP that is new to the cluster. If a peer does not serve the
-// VIP yet, connections in that peer's rows fail to open, just as they did before the VIP was added.
+// spreadTime is a grace period for a VIP that is new to the cluster. During this period, all peers are assumed to serve
+// the VIP. If a peer does not serve it yet, the connections that go to that peer fail to open. This is acceptable,
+// because they also failed before the VIP was added.
 const spreadTime = 2 * time.Second
 
 // vipsTopic carries the VIPs that each node serves.
 var vipsTopic = gossip.Topic[[]steering.VIP]{Spec: gossip.VIPs}
 
 // publishVIPs publishes the VIPs that this node serves. A node that is neither ready nor a member publishes no record
-// at all. If such a node published an empty list, peers could see the node join an epoch while its record still listed
-// no VIPs.
+// at all, not even an empty list. An empty list could still be in force on the peers when the node joins an epoch, and
+// the peers would then believe that the new member serves no VIPs.
 func (n *Node) publishVIPs(d plan.Desired) {
 	vips := []steering.VIP{} // an empty list is published as well
 	if d.Ready {
@@ -55,9 +56,9 @@ type vipSpread struct {
 	added expiringSet[steering.VIP]
 }
 
-// note starts a grace period of spreadTime for each VIP that no node served at the last call, and reports whether there
-// is such a VIP. A VIP that a peer already served gets no grace period, because that VIP already has clients, whose
-// connections must not go to nodes without the VIP.
+// note starts a grace period of spreadTime for each VIP that is new to the whole cluster, and reports whether there is
+// such a VIP. A VIP that is new only to this node gets no grace period. Such a VIP already has clients, and their
+// connections must not go to nodes that lack the VIP.
 func (s *vipSpread) note(now time.Time, own []steering.VIP, served map[string][]steering.VIP) (added bool) {
 	before := s.known
 	s.known = make(map[steering.VIP]bool, len(before))

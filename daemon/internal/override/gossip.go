@@ -10,9 +10,10 @@ import (
 
 var tableTopic = gossip.Topic[table]{Spec: gossip.Overrides}
 
-// publishers is how many nodes publish each table. One publisher is not enough, because that node may be reinstalled.
-// The peers may then still count the node's earlier identity as a live publisher, while the reinstalled node cannot
-// read the record of its earlier identity.
+// publishers is how many nodes publish each table. With a single publisher, a reinstallation of that node could leave
+// the table out of its reach. The reinstalled node cannot read the record that it published under its earlier identity.
+// And no peer would publish the table instead, because the peers may still count the earlier identity as a live
+// publisher.
 const publishers = 2
 
 // exchange merges the tables of the other nodes, ends the overrides of removed backends, and publishes the result.
@@ -46,9 +47,9 @@ func (c *Controller) exchange() {
 	}
 }
 
-// receive updates c.tables, and returns the tables that are new or changed. It ignores dead nodes, because gossip keeps
-// a dead node's record for longer than a table remembers its writers. Merging such a record could therefore bring back
-// a cancelled override.
+// receive updates c.tables, and returns the tables that are new or changed. It ignores the tables of dead nodes. Gossip
+// keeps a dead node's record for a long time, during which this node's table may forget that an override was cancelled
+// (see maxWriters). Merging the old record would then bring the override back.
 func (c *Controller) receive() (fresh []table) {
 	if c.opts.Cluster == nil {
 		return nil

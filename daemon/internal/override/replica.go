@@ -38,8 +38,9 @@ type backend struct {
 	Retained bool `json:"retained,omitempty"`
 }
 
-// commanded returns the table after applying a command, and the command's dot. Repeating a command creates a new mark,
-// so that the repeated command also wins over a cancellation that has not arrived yet.
+// commanded returns the table after applying a command, and the dot that identifies the command. Repeating a command
+// creates a new mark. If another node has cancelled the old mark and that cancellation is still on its way, the new
+// mark keeps the override in force.
 func (t table) commanded(o api.BackendOverride, writer string, origin mark) (table, dot) {
 	origin.ID, origin.Node = o.ID, o.Node
 	var added []mark
@@ -113,9 +114,9 @@ func (t table) overrides(node string) map[lb.BackendID]state.Admin {
 	return all
 }
 
-// observe updates the replica after a configuration change. Removing a backend does not remove its marks, because other
-// nodes may still have the backend, and without the marks they would send it requests again. The marks end when an
-// operator adds the backend again, or when collect removes them.
+// observe updates the replica after a configuration change. Removing a backend does not remove its marks, which are its
+// overrides. Other nodes may still have the backend, and without the marks they would send it requests again. The marks
+// end when an operator adds the backend again, or when collect removes them.
 func (r *replica) observe(find func(lb.BackendID) presence) {
 	dots := map[lb.BackendID][]dot{}
 	for _, m := range r.Table.Marks {
@@ -140,9 +141,10 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 	r.Backends, r.Table = next, r.Table.without(func(m mark) bool { return ended[m.dot] })
 }
 
-// collect removes a backend's marks once this node has removed the backend and no peer has it either. Nothing else ends
-// the marks of a discovered backend. For such a backend, collect therefore does not wait for dead peers, provided that
-// a majority of the nodes is alive.
+// collect removes a backend's marks once this node has removed the backend and no peer has it either. Normally dead
+// peers count too, so collect waits for them to return. For a discovered backend, only the live peers count, provided
+// that a majority of the nodes is alive. The reason is that a discovered backend's marks end in no other way, so a dead
+// peer could keep them for ever.
 func (r *replica) collect(peers []peer) {
 	live := slices.DeleteFunc(slices.Clone(peers), func(p peer) bool { return !p.alive })
 	ended := map[dot]bool{}
@@ -179,10 +181,12 @@ func (r *replica) hasEnding() bool {
 	return false
 }
 
-// inForce returns the overrides in force on a node, and records when new drains start. A drain starts when the node
-// receives the command, so that clock differences cannot abort requests early. A starting node has no requests to
-// abort, so it uses the time of the command instead. If a starting node began the drain afresh, sticky sessions would
-// return to a backend that was already empty.
+// inForce returns the overrides in force on a node, and records when new drains start. A drain normally starts when the
+// node receives the command. The time in the command is not used, because a difference between the nodes' clocks could
+// abort requests early.
+//
+// A node that is just starting has no requests to abort, so it does use the time in the command. If it began the drain
+// afresh, sticky sessions would return to a backend that was already empty.
 func (r *replica) inForce(node string, now time.Time, starting bool) map[lb.BackendID]state.Admin {
 	all, since := r.Table.overrides(node), map[lb.BackendID]time.Time{}
 	for _, m := range r.Table.on(node) {

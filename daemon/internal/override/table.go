@@ -8,8 +8,9 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// maxWriters limits how many writers without any marks a table remembers. If more than maxWriters processes execute
-// commands while a node is unreachable, that node can bring back a cancelled override when it rejoins.
+// maxWriters limits how many writers a table remembers after all their marks have been removed. A writer is an lbd
+// process that has executed a command. If more than maxWriters processes execute commands while a node is unreachable,
+// that node can bring back a cancelled override when it rejoins.
 const maxWriters = 512
 
 // table holds the cluster's overrides. A table is an observed-remove set without tombstones (Bieniusa et al., "An

@@ -11,9 +11,10 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A pool's health check connects to the backend's own address, but a service without NAT delivers packets addressed to
-// the VIP. The backend may accept packets for one of these addresses and not for the other. Each path from such a
-// service to a backend therefore has its own health, which does not affect the pool's other users.
+// A path is the way from a service without NAT to one of its backends. Packets on a path are addressed to the VIP,
+// whereas the pool's health check connects to the backend's own address. The backend may accept packets for one of
+// these addresses and not for the other. Each path therefore has its own health, which does not affect the pool's other
+// users.
 
 // PathTargets returns a probe target for each path of each service without NAT. Paths are probed with the timing of the
 // pool's check, or with defaults if the pool has no check. The argument own lists this node's addresses.

@@ -19,8 +19,9 @@ type Primary struct {
 	Name    string `json:"name,omitempty"`   // host name, so that the backend stays the primary if its address changes
 	Term    uint64 `json:"term"`             // grows with each replacement
 	Passes  bool   `json:"passes,omitempty"` // the node sees the backend as up, and the backend is not drained
-	// Contested is set if another backend was also passing the check when this backend last passed. The other backend
-	// is then not a newly elected successor, so it does not replace a primary that is merely busy.
+	// Contested is set if another backend was also passing the check when this backend last passed. In that case the
+	// other backend cannot be a successor that was elected after this backend failed. So the other backend does not
+	// take over if this backend is merely busy.
 	Contested bool `json:"contested,omitempty"`
 }
 

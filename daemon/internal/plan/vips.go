@@ -10,10 +10,11 @@ import (
 	"github.com/cirque-lb/lb/internal/steering"
 )
 
-// A node that lacks a VIP cannot take that VIP's connections from its peers. So until every member has the VIP, new
-// connections stay on the node that receives them. Until these connections are published, a node that receives one of
-// their segments looks for the connection locally first. The connections break if the router picks another node in that
-// period, so a mere gossip delay must not make a VIP count as partially deployed.
+// A VIP is partially deployed while some member lacks it. Peers cannot forward the VIP's connections to that member, so
+// each node keeps the new connections that it receives. Until such a connection is published as a pinned flow, only the
+// node that has the connection can find it, by looking locally first. If the router switches to another node in that
+// period, the connection breaks. Because of this risk, a mere gossip delay must not make a VIP count as partially
+// deployed.
 
 // MarkVIPs marks the VIPs whose new connections stay on the receiving node.
 func MarkVIPs(f Observed, withdrawn []steering.VIP, s *steering.Steering) (notes []string) {

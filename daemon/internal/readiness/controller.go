@@ -67,9 +67,10 @@ type View struct {
 	Current      bool   // the node runs the cluster's shared configuration
 }
 
-// inUse returns a copy of v without the backends that get no new requests, and separately the set of those backends.
-// Reaching such a backend says nothing about real traffic. A reachable but unused backend must therefore neither hide
-// the loss of a pool on this node, nor confirm a peer's loss of that pool.
+// inUse returns a copy of v without the backends that get no new requests. The second result is the set of those unused
+// backends. They are left out because reaching them says nothing about real traffic. For example, if this node can
+// reach only a drained backend of a pool, the node has lost the pool. It must report that loss, and must not tell a
+// peer that the pool works.
 func (v View) inUse() (View, map[lb.BackendID]bool) {
 	c, unused := *v.Config, map[lb.BackendID]bool{}
 	c.Pools = slices.Clone(c.Pools)
@@ -79,8 +80,9 @@ func (v View) inUse() (View, map[lb.BackendID]bool) {
 			facts[k] = state.Backend{Weight: b.Weight, Backup: b.Backup, Admin: v.Overrides[b.ID(p.Name)]}
 		}
 		verdicts := state.Select(state.Policy{}, facts).Verdicts
-		// An idle backup counts as unused if the pool has no check and cannot eject all its other backends. In such a
-		// pool, the backup only ever gets retries of failed requests.
+		// An idle backup counts as unused if it can never replace the main backends. That is so if the pool has no
+		// health check and cannot eject all its other backends. The backup then only ever gets retries of failed
+		// requests.
 		isUnused := func(v state.Verdict) bool {
 			return v.IsExcluded() || v == state.IdleBackup && p.Check == nil && p.Outlier.MaxEjected < 1
 		}
@@ -208,8 +210,8 @@ func (c *Controller) step(ctx context.Context, measure bool) bool {
 	return len(fresh) > 0
 }
 
-// peers returns the other live members. A member that gossip has not reported yet counts as alive, so that a new
-// process stays withdrawn while it is still contacting the cluster.
+// peers returns the other live members. A member that gossip has not reported yet counts as alive. Without this rule, a
+// new process that is still contacting the cluster would see no peers, and would end its withdrawal.
 func (c *Controller) peers(view View) map[string]peer {
 	reports := gossip.ByMember(reportTopic.ReadCached(c.opts.Cluster, &c.reports))
 	lost, unresponsive, supervised := map[string]bool{c.opts.Node: true}, map[string]bool{}, map[string]bool{}

@@ -109,8 +109,9 @@ type report struct {
 // reports maps a member's name to its report. The map covers the live members that are not on standby.
 type reports map[string]report
 
-// decision maps each member that should take no traffic to the reasons why. An empty list means that the member has no
-// confirmed fault at present, but may stay withdrawn because of its Suspicion.
+// decision maps each member that should take no traffic to the reasons why. The list is empty for a member that
+// withdrew on indirect evidence (report.Suspicion) and has no confirmed fault at present. Such a member is allowed to
+// stay withdrawn.
 type decision map[string][]Check
 
 // decide applies the rules. The result depends on the reports alone, so nodes with equal reports agree.

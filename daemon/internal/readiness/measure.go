@@ -97,9 +97,10 @@ func (r ProbeResult) result() result {
 	return result{failed: r.fault != "", indirect: r.silent, detail: r.fault, stale: r.stale, passed: r.passed, settle: linkSettle}
 }
 
-// measureNames adds a result for each host name in pools with balance: first. A node that cannot resolve such a name
-// would send writes to a different backend than its peers. A name passes only if its backend is usable, because nodes
-// keep the last address of a name that has been deleted.
+// measureNames adds a result for each host name in pools with balance: first. Such a pool sends all writes to its first
+// usable backend, so a node that cannot resolve a name might write to a different backend than its peers. For a name to
+// pass, its backend must also be usable. Having an address is not enough, because nodes keep the last address of a name
+// that has been deleted.
 func (m *measurer) measureNames(v View, now time.Time) {
 	for _, p := range v.Config.Pools {
 		if !p.OneAtATime() || p.Names == nil {

@@ -18,8 +18,9 @@ const (
 	forgetFlaps   = 10 * time.Minute // time in service after which the hold-down resets to firstHoldDown
 
 	// In a trial, a withdrawn node takes a little traffic to test whether it works again. The node starts with a share
-	// of 1/256 of its weight. While no client arrives, the share is multiplied by trialGrowth every trialStep, so that
-	// a quiet site reaches a verdict after about as many connections as a busy site.
+	// of 1/256 of its weight. On a quiet site, such a small share may attract no client at all. So while no client
+	// arrives, the share is multiplied by trialGrowth every trialStep. A quiet site then reaches a verdict after about
+	// as many connections as a busy site.
 	trialStep, trialGrowth = 4 * time.Second, 4
 	trialFailures          = 2
 
@@ -78,8 +79,8 @@ type result struct {
 	// that probe.
 	stale  time.Time
 	passed time.Time // when the last measurement started, if it passed
-	// settle applies when a fault that this node shared with another node ends. It is the longest time by which the
-	// other node may notice the end later than this node.
+	// settle is the longest time by which another node may lag behind this node in noticing that a shared fault has
+	// ended. The check must have passed for this long before this node confirms a peer's fault.
 	settle time.Duration
 
 	// The remaining fields apply only to checks that need client traffic.
@@ -185,9 +186,10 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	return own, s, append(fresh, again...)
 }
 
-// outlasts reports whether some cause was still present after a peer confirmed it. During a short outage of a pool,
-// this node may be the only one that probed the pool. The peers probe later, find the pool working, and so confirm a
-// fault that has already ended. The result again lists the causes that need a new probe before outlasts can decide.
+// outlasts reports whether some cause was still present after a peer confirmed it. A confirmation alone is not enough.
+// For example, during a short outage of a pool, this node may be the only one that probes the pool. The peers probe
+// later, find the pool working, and so confirm a fault that has already ended. The second result lists the causes that
+// need a new probe before outlasts can decide.
 func (t *tracker) outlasts(causes []Check, in input, now time.Time) (lasts bool, again []Check) {
 	confirmed := map[Check]time.Time{}
 	for _, c := range causes {
@@ -319,7 +321,7 @@ func (t *tracker) confirmations(in input, now time.Time) (confirms map[string][]
 			f := peerFault{name, c}
 			r, measured := in.results[c]
 			if !measured {
-				continue // once this node has the check, the fault counts as fresh and triggers a probe
+				continue // leave the fault unrecorded, so that it triggers a probe once this node has the check
 			}
 			received[f] = cmp.Or(t.received[f], now)
 			if r.failed {
@@ -357,8 +359,9 @@ func keepsConnections(own report, in input, serving, unreachable []string) bool 
 }
 
 // lackedBy returns this node's VIPs that none of the named peers can serve. A peer without a report is assumed to serve
-// all VIPs. An unresponsive peer serves no VIP, because routers drop the routes of a stopped supervisor. All peers look
-// unresponsive to an excluded node, so an excluded node relies on their heartbeats instead.
+// all VIPs. A peer that does not answer gossip is assumed to serve none, because its supervisor may have stopped, and
+// routers drop the routes of a stopped supervisor. If the cluster has excluded this node, no peer answers its gossip.
+// The node then learns from the heartbeats whether a peer's supervisor runs.
 func lackedBy(in input, names []string) (vips []netip.Addr) {
 	for _, vip := range in.vips {
 		served := slices.ContainsFunc(names, func(name string) bool {

@@ -37,9 +37,10 @@ const (
 	manyConnects  = 8 // with this many failures, wait only measureEvery instead of stallAfter
 	// successMemory is how long one success of real traffic outweighs a pool's failed health checks.
 	successMemory = 3 * time.Second
-	// The status already reports a problem at problemFlows flows, which is fewer than faultFlows, if the clients
+	// The status reports a problem sooner than the node withdraws: problemFlows stalled flows are enough if the clients
 	// retransmit their SYNs. Retransmissions indicate real clients, because scanners do not retransmit. These flows are
-	// remembered for passMemory, because a quiet site may not see three clients within stallMemory.
+	// remembered for passMemory instead of stallMemory, because a quiet site may take longer than stallMemory to see
+	// three clients.
 	problemFlows, synsPerFlow = 3, 2
 
 	// A check passes after this many handshakes, provided that they make up passShare of the SYNs and come from enough
@@ -213,8 +214,8 @@ func (all intervals) judgeHandshakes(succeeded, now time.Time) result {
 	r := failing.judge(bits.OnesCount64(failing.sum().Flows) >= faultFlows, stallAfter, now)
 	overdue := failing[:len(failing)-len(failing.after(now.Add(-measureEvery)))]
 	r.succeeded, r.unanswered = succeeded, bits.OnesCount64(overdue.sum().Flows)
-	// Handshakes without counted SYNs do not pass the check, because their clients are on this host or the node has no
-	// XDP program.
+	// The check passes only if SYNs were counted along with the handshakes. A handshake without a counted SYN proves
+	// nothing, because its client is on this host, or the node has no XDP program to count SYNs.
 	if sum, began := all.lastSuccesses(passHandshakes); sum.SYNs >= passHandshakes/2 && mostlySucceed(sum) && isSpread(sum) {
 		r.passed = began
 	}

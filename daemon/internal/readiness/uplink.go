@@ -305,9 +305,9 @@ func (p *Prober) checkRouters(routers []netip.Addr, uplinks []string) (passed ti
 	return passed, fault
 }
 
-// checkRouter checks the path to a router, and remembers the interface on which the router was directly connected. That
-// memory is needed because an interface that is set down loses its routes, and the default route would then hide the
-// failure.
+// checkRouter checks the path to a router, and remembers the interface on which the router was directly connected. If
+// that interface is later set down, the kernel removes its routes, and a lookup of the router finds the default route
+// instead. Only the remembered interface then reveals the failure.
 func (p *Prober) checkRouter(a netip.Addr) (passed time.Time, fault error) {
 	h, err := p.route(a, netip.Addr{})
 	switch {

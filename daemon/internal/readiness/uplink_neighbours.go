@@ -235,8 +235,9 @@ func (g *group) evaluate(link int, replies map[probedHost][6]byte, now time.Time
 		}
 	}
 	g.failed = g.last
-	// A saturated link drops some probes, so a busy interface is excused. The excuse ends after slowAfter, because
-	// saturation does not drop every probe for long, and the traffic may come only from the LAN.
+	// A saturated link drops some probes, so unanswered probes do not count as a fault while the interface is busy.
+	// This exception lasts only for slowAfter, for two reasons. Saturation does not drop every probe for that long. And
+	// the traffic that keeps the interface busy may come only from the LAN.
 	isExcused := g.isBusy && now.Sub(g.first) < slowAfter
 	g.silent = g.unanswered >= silentProbes && now.Sub(g.first) >= silentAfter && !isExcused
 	return false

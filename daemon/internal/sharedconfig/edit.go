@@ -34,8 +34,8 @@ type Request struct {
 	Command    string // includes all arguments; must be the same when the ID is repeated
 	Adopts     bool   // create the store if there is none
 	DryRun     bool   // does not commit, so needs neither a store nor a turn in the queue
-	// Outdated, if set, reports whether the try function passed to Edit is going to reject this head revision. The edit
-	// then skips the queue.
+	// Outdated, if set, predicts whether the function `try` that is passed to Edit will reject the given head revision.
+	// If so, the edit does not wait in the queue, since it is going to fail anyway.
 	Outdated func(Entry) bool
 }
 
@@ -113,7 +113,7 @@ func (r *Replica) awaitOwnEdits(ctx context.Context) error {
 }
 
 // prepare makes sure that there is a store for the edit, and creates a store if the edit is an adoption. prepare
-// rejects the edit while some live node could acknowledge edits without this store.
+// rejects the edit if a live node uses a different store, because the change could then be lost.
 func (r *Replica) prepare(ctx context.Context, q Request) error {
 	for _, p := range r.opts.Peers() {
 		if p.Alive && p.UsesOtherStore {

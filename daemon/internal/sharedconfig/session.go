@@ -24,8 +24,8 @@ const (
 // tickets. The session ends soon after the last edit, because a permanent watch would send each report to every node.
 //
 // The queue exists only for fairness, so that a slow node is not overtaken forever. Correctness comes from the
-// compare-and-swap on the head. The mutex in etcd's concurrency package is unsuitable, because it ignores the context
-// when it gives up without a quorum.
+// compare-and-swap on the head. The queue does not use the mutex in etcd's concurrency package. When that mutex gives
+// up, it ignores the caller's context, and so would block while there is no quorum.
 type session struct {
 	client *clientv3.Client
 	keys   keys

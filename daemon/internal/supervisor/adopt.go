@@ -150,9 +150,10 @@ const (
 var errGone = errors.New("the worker has exited")
 
 // reach connects to a worker and opens its pidfd. If either step fails, reach kills the worker and returns errGone,
-// because an unusable worker must not prevent the supervisor from starting. Ignoring the worker would not do, because a
-// refused connection does not prove that the worker has exited. The exception is a worker of an unsupported version,
-// which keeps running while reach returns errForeign.
+// because an unusable worker must not prevent the supervisor from starting. The worker is killed rather than ignored,
+// because it may still be running even if it refuses the connection.
+//
+// A worker with an unsupported protocol version is not killed. For such a worker, reach returns errForeign.
 func (sv *Supervisor) reach(ctx context.Context, path string) (w foundWorker, err error) {
 	bounded, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()

@@ -226,8 +226,8 @@ func closeGroups(groups []*listen.Group) {
 	}
 }
 
-// prepareAll has every worker build u. If a worker exits in the meantime, u is not necessarily the cause, so the
-// remaining workers try once more.
+// prepareAll has every worker build u. If a worker exits in the meantime, the remaining workers try once more, because
+// the exit may have nothing to do with u.
 func (sv *Supervisor) prepareAll(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
 	for again := false; ; again = true {
 		workers := slices.DeleteFunc(sv.workers(set), broken)
@@ -286,8 +286,9 @@ func (sv *Supervisor) prepare(ctx context.Context, w *worker, u Update) error {
 	return err
 }
 
-// restartSet starts a worker with u when the set has no running worker left. The current configuration may be why the
-// workers died, and only a worker can test the new configuration.
+// restartSet starts a worker with the new configuration u when the set has no running worker left. It does not use the
+// current configuration, because that may be what killed the workers. It needs a worker because only a worker can test
+// u.
 func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*listen.Group, u Update) error {
 	sv.mu.Lock()
 	groups := append(slices.Clone(sv.groups), opened...)
@@ -357,7 +358,7 @@ func (sv *Supervisor) commitAll(ctx context.Context, u Update, opened []*listen.
 	closed := sv.setUpdate(&u, opened)
 	sv.mu.Unlock()
 
-	if u.BeforeAccept != nil { // commit early; slots follow the second commit below, which also handles errors
+	if u.BeforeAccept != nil { // switch now; the second commit below handles errors and lets the workers accept
 		_ = each(sv.workers(set), func(w *worker) error { return commitConfig(sv.ctx, w.conn, u.Generation) })
 		u.BeforeAccept()
 	}

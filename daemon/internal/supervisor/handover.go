@@ -40,9 +40,9 @@ func (sv *Supervisor) repeatHandover() {
 	sv.startHandover(leaving, sv.workers(current))
 }
 
-// pairIfAlone pairs a draining worker again if the worker reports connections that have no receiver. The previous
-// receiver may have been too slow to reply. Without a new receiver, these connections would be closed after
-// drain.linger.
+// pairIfAlone finds a draining worker another worker to hand its connections to, if the draining worker reports that it
+// has no such receiver. This happens, for example, when the previous receiver was too slow to reply. Without a new
+// receiver, the connections would be closed after drain.linger.
 func (sv *Supervisor) pairIfAlone(w *worker) {
 	sv.mu.Lock()
 	h, current := w.stats.Handover, sv.current

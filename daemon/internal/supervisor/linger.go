@@ -191,9 +191,9 @@ func (sv *Supervisor) boundLingering() {
 	}
 }
 
-// nextToEvict returns the draining workers that must be evicted next, and why. It returns nil if all limits are met.
-// Memory pressure evicts no worker before drain.timeout, because a handover briefly needs both the old and the new
-// heap. The caller holds Supervisor.mu.
+// nextToEvict returns the draining workers that must be evicted next, and why. It returns nil if all limits are met. A
+// worker is evicted for lack of memory only after drain.timeout. Before that, high memory use is expected, because the
+// old and the new workers both need their heaps during a handover. The caller holds Supervisor.mu.
 func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest []*worker, why string) {
 	endsSoon := func(w *worker) bool { return w.gone() || !w.drain.End.After(now.Add(evictionTime)) }
 	leaving = slices.DeleteFunc(slices.Clone(leaving), endsSoon)
@@ -220,8 +220,9 @@ func nextToEvict(leaving []*worker, current *workerSet, now time.Time) (oldest [
 	return nil, ""
 }
 
-// setsOf groups the matching workers by worker set. A second process from the same position goes into a separate group,
-// so that repeatedly draining one position counts against the same limit as repeated upgrades.
+// setsOf groups the matching workers by worker set. If two processes come from the same position of a set, the second
+// goes into a separate group. Draining one position again and again therefore adds groups just as repeated upgrades do,
+// and both count against the same limit.
 func setsOf(workers []*worker, match func(*worker) bool) (sets [][]*worker) {
 	for _, w := range workers {
 		if !match(w) {

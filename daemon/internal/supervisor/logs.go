@@ -81,8 +81,8 @@ func (sv *Supervisor) ReopenLogs() error {
 	return err
 }
 
-// sendLogs sends the current logs to all workers. A worker started without an access log never writes such a log, and
-// so saves work on each request.
+// sendLogs sends the current log descriptors to all workers. A worker that was started without an access log is not
+// given one later, so it can skip the work of logging each request.
 func (sv *Supervisor) sendLogs() error {
 	sv.mu.Lock()
 	access := sv.access

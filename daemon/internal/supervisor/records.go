@@ -169,8 +169,9 @@ func removeSocket(socket string) {
 	_ = os.Remove(socket)
 }
 
-// configsFile lists the digests of the configurations that workers may be serving. A configuration returned by a worker
-// must be verified, because a configuration names the workers' user, and also files that the supervisor opens.
+// configsFile lists the digests of the configurations that workers may be serving. A new supervisor gets its first
+// configuration from an adopted worker, and verifies it against this list. A forged configuration would be dangerous,
+// because it names the workers' user and the files that the supervisor opens.
 const configsFile = "configs.json"
 
 // recordConfig saves an update's digest before any worker switches to the update. The previous digest is kept too,

@@ -104,7 +104,7 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	for _, w := range current {
 		sockets, err := fetchSockets(ctx, w.worker.conn)
 		for tries := 0; errors.Is(err, context.DeadlineExceeded) && len(errs) == len(current)-1 && tries < requestTries; tries++ {
-			sockets, err = fetchSockets(ctx, w.worker.conn) // retry, so that a busy machine does not cost the last worker its connections
+			sockets, err = fetchSockets(ctx, w.worker.conn) // retry, since giving up would kill the last worker and its connections
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("worker pid %d: %w", w.worker.pid, err))
@@ -139,9 +139,9 @@ func (sv *Supervisor) recoverSockets(ctx context.Context, current []foundWorker)
 	return nil
 }
 
-// countSlots returns the number of slots, with `least` as the minimum. The number is higher if the slots of a larger
-// previous worker set have not been closed yet. Workers still hold those sockets open, so the kernel still assigns
-// connections to them.
+// countSlots returns the number of slots that the recovered sockets need, but at least `least`. The result exceeds
+// `least` if an earlier, larger worker set has left slots that are not closed yet. These slots must be counted, because
+// workers still hold their sockets open, and so the kernel still assigns connections to them.
 func countSlots(have map[netip.AddrPort]map[int]int, least int) int {
 	slots := least
 	for _, fds := range have {

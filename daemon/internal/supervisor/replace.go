@@ -11,10 +11,10 @@ import (
 )
 
 // A configuration that is compiled into a program refers to functions in that build, so no other build can run the
-// configuration. An upgrade of such a program therefore replaces the supervisor first. Whenever a supervisor has
-// adopted workers that run a different configuration text, the supervisor's first Apply starts new workers alongside
-// them and hands over. This one rule covers an upgrade, the return to the old binary after a failure, and the start of
-// another binary after a crash.
+// configuration. An upgrade of such a program therefore replaces the supervisor first. In its first Apply, the new
+// supervisor compares its configuration text with the text that the adopted workers run. If the texts differ, it starts
+// new workers, and the adopted workers hand their connections over. This one rule covers three cases: an upgrade, the
+// return to the old binary after a failure, and the start of another binary after a crash.
 
 // mustReplace reports whether u needs new workers, instead of being sent to the running workers. The caller holds mu.
 func (sv *Supervisor) mustReplace(u *Update) bool {

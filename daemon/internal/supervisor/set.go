@@ -151,7 +151,7 @@ func (sv *Supervisor) launch(ctx context.Context, set *workerSet, index int) (*w
 		return nil, err
 	}
 	sv.mu.Lock()
-	if !w.gone() { // if w is gone, handleExit may have run already, and nothing would vacate the position
+	if !w.gone() { // do not store a dead worker: handleExit, which vacates the position, may have run already
 		set.positions[index].worker = w
 	}
 	sv.mu.Unlock()

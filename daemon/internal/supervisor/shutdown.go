@@ -32,7 +32,7 @@ func (sv *Supervisor) Shutdown(ctx context.Context) error {
 
 	timeout := sv.drainTimeout()
 	if end, ok := ctx.Deadline(); ok {
-		timeout = max(0, min(timeout, time.Until(end)*7/8)) // the workers need the rest to write their logs and exit
+		timeout = max(0, min(timeout, time.Until(end)*7/8)) // leave the workers 1/8 of the time to write their logs and exit
 	}
 	// The workers accept the queued connections and close their duplicates of the sockets. The supervisor then holds
 	// the last descriptors, so closing those makes the kernel reject new connections.

@@ -233,8 +233,8 @@ func listenControl(path string) (*os.File, error) {
 const startLogSize = 64 << 10
 
 // newStartLog returns the stderr for a starting worker. The start log is a fixed-size memory file, which the supervisor
-// reads if the start fails. A pipe would not do, because writing to a pipe would kill the worker once the supervisor at
-// the other end has exited.
+// reads if the start fails. It is not a pipe, because a worker may outlive its supervisor, and a write to a pipe
+// without a reader would kill the worker.
 func newStartLog() (*os.File, error) {
 	fd, err := unix.MemfdCreate("lbd-worker-start", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {

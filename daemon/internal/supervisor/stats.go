@@ -108,9 +108,9 @@ func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 	w.stats = s
 }
 
-// addNew adds to node the requests that a worker has handled between two reports, and returns the newer report. Simply
-// summing the reports would not work, because the sum would decrease whenever a worker drops a series, and the number
-// of names would be unbounded.
+// addNew adds the requests that a worker has handled between two reports to the node's totals, and returns the newer
+// report. The totals are not simply the sum of the workers' latest reports, for two reasons. Such a sum would decrease
+// whenever a worker drops a series, and it could contain an unbounded number of names.
 func addNew(node *stats.Breakdown, last, report stats.Breakdown) stats.Breakdown {
 	if report.Total <= last.Total { // concurrent replies can overtake each other
 		return last

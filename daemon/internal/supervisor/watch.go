@@ -343,9 +343,9 @@ func (sv *Supervisor) CertificateRequests() (all []stats.CertificateRequest) {
 	return all
 }
 
-// exitsSoon reports whether a worker whose connection has broken exits within exitTimeout. The wait is needed because a
-// killed process closes its sockets shortly before it exits. A process that keeps running is beyond the supervisor's
-// control.
+// exitsSoon is called after a worker's control connection has broken. It reports whether the process exits within
+// exitTimeout. The wait is needed because a killed process closes its sockets shortly before it exits. A false result
+// means that the worker still runs, but the supervisor can no longer control it.
 func (w *worker) exitsSoon() bool {
 	select {
 	case <-w.exited:

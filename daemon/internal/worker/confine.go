@@ -71,8 +71,8 @@ const (
 	hideCall   = unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)
 )
 
-// seccompFilter returns the filter program for the process with this pid (seccomp(2)). Since Linux 5.11, the kernel
-// skips the program for calls that the program permits with any arguments.
+// seccompFilter returns the filter program for the process with this pid (seccomp(2)). Since Linux 5.11, system calls
+// that are permitted regardless of their arguments do not have to run the program at all.
 func seccompFilter(pid uint32, g Grants) []unix.SockFilter {
 	p := []unix.SockFilter{load(seccompArch), jump(unix.BPF_JEQ, auditArch, 1, 0), result(rejectCall), load(seccompNumber)}
 	on := func(call uint32, then ...unix.SockFilter) {

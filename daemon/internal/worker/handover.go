@@ -21,9 +21,9 @@ import (
 // Two workers must never serve the same connection, because with TLS both would encrypt using the same nonces. Each
 // side acts only on what it can prove about the other:
 //   - The receiver serves a group only after writing its whole reply, or after the sender has closed the socket pair.
-//   - The sender resumes serving a group only if the reply rejects the group, if the sender could not write the whole
-//     batch, or if the receiver has closed the pair without a complete reply. The sender is the first to close the pair
-//     only if it has given up the batch.
+//   - The sender resumes serving a group in only three cases: the reply rejects the group, the sender could not write
+//     the whole batch, or the receiver has closed the pair without a complete reply.
+//   - The sender never closes the pair before the receiver does, unless it has given up the batch.
 //
 // In every other case both sides close their descriptors, and the connections end.
 

@@ -14,8 +14,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/proxy"
 )
 
-// controlListener opens the listening socket that the supervisor passed. The kernel tells clients that their peer is
-// the last process that called listen(2), so controlListener calls listen again to make this worker the peer.
+// controlListener opens the listening socket that the supervisor passed, and calls listen(2) on it again. When a
+// supervisor connects and asks the kernel for its peer's pid, the kernel names the last process that called listen.
+// After the second call, that process is this worker.
 func controlListener() (*net.UnixListener, error) {
 	unix.CloseOnExec(control.FDControl)
 	if err := unix.Listen(control.FDControl, 16); err != nil {
