@@ -12,8 +12,9 @@ import (
 // Finagle's peak EWMA). As in Prequal (Wydrowski et al., NSDI 2024), requests in flight are the main signal, because
 // that count is never out of date. Slowness is 1 unless the Monitor has found a clear difference.
 //
-// The fastest backend may be fast because it serves a wrong page, so its share is capped. To enforce the cap, a
-// candidate that takes another candidate's turn runs into debt, and repays the debt only with its own turns.
+// The fastest backend may be fast only because it serves a wrong page, so its share is capped. To enforce the cap, each
+// turn that a candidate takes from another adds to its debt, and each of its own turns pays some debt off. A candidate
+// with too much debt cannot take further turns; see earnedPerTurn.
 type ewma struct {
 	leastRequest
 	monitor *Monitor
@@ -116,8 +117,9 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 	}
 	best, least := turn, e.cost(turn, compared, o)/float64(e.weight[turn])
 	if o.SeesQueue {
-		// Evening out long queues can make every request too late, instead of only those at the slowest backend. But a
-		// backend with a far shorter queue, such as one that has just recovered, can still respond in time.
+		// Switch only to a candidate that costs less than half as much. If all long queues were evened out, every
+		// request might be too late, instead of only those at the slowest backend. But a backend with a far shorter
+		// queue, such as one that has just recovered, can still respond in time.
 		least /= 2
 	}
 	for k := 0; k < others && least > e.idleCost(); k++ {
@@ -141,8 +143,9 @@ func (g *group) add(s *Stats, weight uint64) {
 	g.weight += float64(weight)
 }
 
-// cost returns 0 for an idle and healthy candidate. Slowness is squared, because it is certain to delay a request,
-// whereas other requests delay it only if the backend has no free worker.
+// cost estimates how long a request would wait at candidate i. It returns 0 for an idle and healthy candidate. Slowness
+// is squared to give it more weight than the number of waiting requests. A slow backend delays every request, whereas
+// waiting requests cause a delay only if the backend has no free worker.
 func (e *ewma) cost(i int, compared group, o *PickOptions) float64 {
 	s := e.stats[i]
 	load, slowness := float64(s.Waiting()), 1.0
@@ -150,8 +153,9 @@ func (e *ewma) cost(i int, compared group, o *PickOptions) float64 {
 		return load
 	}
 	if penalty := s.penalty.Load(); penalty != 0 {
-		// The penalty dates from the last trial, so it may be too high. Since that trial, the other backends have taken
-		// over this backend's requests, and the extra load may have slowed those backends down too.
+		// The penalty was measured at the last trial, and may now be too high. The other backends have since taken over
+		// this backend's requests, which may have slowed them down too. So cap the penalty by comparing with the pool's
+		// current latency.
 		slowness = max(1, min(float64(penalty)/100, float64(s.recentLatency.Load())/float64(e.monitor.typical.Load())))
 	}
 	if compared.weight > 0 {

@@ -37,8 +37,9 @@ type loadBound struct {
 	active        atomic.Int64
 }
 
-// boundMinimum is the lowest bound, in requests. Without this minimum, a share would be a fraction of a request while
-// few requests are in progress, and many requests would miss their key's candidate.
+// boundMinimum is the lowest bound, in requests. It matters under light load. For example, with 5 requests at 10
+// candidates, a fair share is half a request. Without the minimum, many requests would then be diverted from their
+// key's candidate.
 const boundMinimum = 16
 
 func (b *loadBound) init(s *set, factor float64) {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Latencies are averaged as logarithms, so that one expensive request among cheap requests barely moves the average.
-// Finagle's peak EWMA instead follows each expensive request, which gives equal backends unequal shares.
+// Latencies are averaged as logarithms, so that one expensive request among cheap requests barely moves the average. By
+// contrast, Finagle's peak EWMA jumps with each expensive request, and so gives equal backends unequal shares.
 const (
 	latencyFloor = 5 * time.Millisecond // added to each latency, because smaller differences are noise
 
@@ -19,8 +19,9 @@ const (
 	maxStep     = 1.8 // a sample counts as at most e^1.8 = 6 times the average
 
 	// A backend counts as slow if its latency is twice the latency of the other backends. The difference must also be
-	// at least slowDeviations times the standard deviation of a single request. An average over backendSpan samples
-	// varies less than a single request, so for that average the threshold is about 3 standard deviations.
+	// too large for chance: at least slowDeviations times the standard deviation of a single request. The latency that
+	// is tested is an average over backendSpan samples, which varies less. For that average, the threshold amounts to
+	// about 3 standard deviations.
 	slowDeviations = 1.2
 	maxSlowness    = 16
 	firstSlowTrial = 250 * time.Millisecond

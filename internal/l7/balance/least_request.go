@@ -37,8 +37,9 @@ func (l *leastRequest) Pick(o PickOptions) int {
 }
 
 const (
-	// maxCompared bounds how many candidates leastBusy compares. If leastBusy compared only the usual two, a restarted
-	// backend would never catch up with the other backends, which keep their long-lived connections.
+	// maxCompared bounds how many candidates leastBusy compares. The usual two are too few for long-lived connections.
+	// A restarted backend would seldom be among the two, and would never catch up with the backends that kept their
+	// connections.
 	maxCompared = 64
 	// newRequest is a handicap added to the load of every candidate except the one whose turn it is. At equal weights,
 	// a handicapped candidate wins only if it has at least one request fewer.

@@ -78,9 +78,9 @@ func (m *Monitor) hasPolls(now time.Duration) bool { return int64(now) < m.polls
 // longWait is the shortest wait that can indicate a long poll, or a backend that has stopped.
 const longWait = time.Second
 
-// isOverlooked reports whether s should keep its turn regardless of its load, because s has had no request for some
-// time. Only a new request can show whether the waiting requests are long polls. While s stays silent, the time between
-// such new requests doubles.
+// isOverlooked reports whether s has had no request for some time, and should therefore keep its turn however loaded it
+// looks. Its waiting requests may be just long polls, and only the response to a new request can show that. While s
+// stays silent, the time between such new requests doubles.
 func (m *Monitor) isOverlooked(s *Stats, now time.Duration) bool {
 	last, first := time.Duration(s.lastRequest.Load()), max(2*longWait, m.Late())
 	if m.hasPolls(now) {

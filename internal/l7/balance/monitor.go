@@ -67,8 +67,8 @@ type Stats struct {
 	backoff time.Duration // the current time between trials
 	latency backendLatency
 	episode *episode // nil while the backend is healthy
-	// Until needsTwoClientsUntil, failures from one client alone cannot suspend the backend, because the backend has
-	// recently served other clients while one client failed.
+	// Before the time needsTwoClientsUntil, it takes failures from at least two clients to suspend the backend. The
+	// time is set when one client's requests failed while the backend served other clients.
 	needsTwoClientsUntil time.Duration
 }
 
@@ -211,7 +211,7 @@ func (s *Stats) isTrialDue(now time.Duration) bool {
 
 // BeginTrial reports whether the request that was just given to the backend is a trial.
 func (s *Stats) BeginTrial(now time.Duration) bool {
-	// The trial's outcome usually brings the next trial forward.
+	// Schedule the next trial as late as possible. This trial's outcome usually replaces that time with an earlier one.
 	return s.isTrialDue(now) && s.nextTrial.Swap(int64(now+maxBackoff)) <= int64(now)
 }
 

@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// These are the standings of a backend. A backend's first failure begins an episode, during which the monitor counts
-// the attempts at that backend and at the other backends. A URL or a client that fails everywhere raises both failure
-// rates alike. Only a difference that chance cannot explain makes the standing worse.
+// These are the standings of a backend, from best to worst. A backend's first failure begins an episode: a period in
+// which the monitor compares the backend's failure rate with the rate of the other backends. The standing gets worse
+// only if the difference is too large for chance. So a URL or a client that fails everywhere harms no backend's
+// standing.
 const (
 	healthy   int32 = iota
 	observed        // in an episode
@@ -36,8 +37,8 @@ const (
 	confirmAfter = 250 * time.Millisecond
 	firstTrial   = 200 * time.Millisecond
 	trialsToPass = 3 // consecutive successful trials
-	// If the other backends' success rate is below poolPassesTrials, even they would seldom pass the trials, so one
-	// successful trial is enough.
+	// If the other backends' success rate is below poolPassesTrials, one successful trial is enough. At such a rate,
+	// even a backend as good as the others would seldom pass trialsToPass trials in a row.
 	poolPassesTrials = 0.8
 )
 
@@ -47,8 +48,7 @@ type Policy struct {
 	Eject     time.Duration // how long an ejection lasts before trials begin
 	SlowStart time.Duration // extends the time that a new backend gets to warm up
 	// MaxEjected is the share of the backends that may be ejected at once, from 0 to 1. If the share is 1, there may be
-	// no backend left to compare with, so a backend is simply ejected after as many consecutive failures as Failures
-	// specifies.
+	// no backend left to compare with. A backend is then simply ejected once it has failed Failures times in a row.
 	MaxEjected float64
 }
 
@@ -189,9 +189,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	return false
 }
 
-// Reorders reports whether the caller should make its next pick out of turn, with a probability of one half. The result
-// is true once after each repeated failure. Without reordering, if good and bad requests alternated in a pool of two,
-// one backend would get all the bad requests.
+// Reorders reports whether the caller should shuffle the rotation, by making its next pick out of turn with a
+// probability of one half. The result is true once after each repeated failure. For example, suppose good and bad
+// requests alternate in a pool of two. In strict rotation, one backend would get all the bad requests and look broken.
 func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
 
 func (m *Monitor) mayEject(now time.Duration) bool {

@@ -50,8 +50,9 @@ func (r *roundRobin) init(candidates []Candidate, o Options) {
 	}
 }
 
-// If one candidate has 1000 times the weight of each of 10 000 other candidates, nearly all candidates are skipped in
-// each round. In such cases the turns are precomputed in a list, with 2 bytes per turn and at most 4 MiB.
+// With very unequal weights, nearly all candidates are skipped in each round. For example, this happens if one
+// candidate has weight 1000 and 10 000 others have weight 1. The turns are then precomputed in a list, with 2 bytes per
+// turn and at most 4 MiB.
 const (
 	maxSkips     = 4 // the list is built above this many skipped candidates per turn
 	maxScheduled = 1 << 21

@@ -11,10 +11,10 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// A response that was evicted from memory may still be on a disk. A request for it claims the fetch, as after a miss,
-// but the store reads the disk instead of asking a backend. All requests for the response wait for that read, as they
-// would for a fetch. If the disk is slow or has no valid copy, the requests repeat their lookup, miss, and go to a
-// backend.
+// A response that was evicted from memory may still be on a disk. A request for it claims the key, just as after a
+// miss, but the store then reads the disk instead of asking a backend. All requests for the response wait for that
+// read, as they would for a fetch. If the disk is slow or has no valid copy, the requests repeat their lookup, miss,
+// and go to a backend.
 
 // Disk is a preallocated file that extends the memory of the HTTP cache.
 type Disk struct {

@@ -393,9 +393,9 @@ func (f *fetch) Room() int {
 	return loop.MaxIO
 }
 
-// Buffered returns more than engine.HighWater to pause the backend. For a relayed response, the result depends on
-// whether the client's exchange is paused, not on how full the client's connection is. Only the client's exchange can
-// resume the fetch, so the fetch must not pause unless that exchange has.
+// Buffered returns more than engine.HighWater to pause the backend. For a relayed response, it does so only while the
+// client's exchange is paused, however full the client's connection is. The fetch is resumed only when that exchange
+// resumes, so a pause at any other time would never end.
 func (f *fetch) Buffered() int {
 	switch r := f.requester(); {
 	case f.fill != nil && f.waitsForStore && f.timer.Armed(), r != nil && r.relays && r.Body.paused:

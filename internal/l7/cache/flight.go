@@ -45,9 +45,9 @@ func (w *flight) Reset() {
 // cachePoll is how often a thread polls a fetch that runs in another process.
 const cachePoll = 2 * time.Millisecond
 
-// cacheRecheck is how often readers are woken even if no progress was reported. A key can have several fetches at once,
-// because an invalidated or unstored fetch continues while the next one runs. A flight observes only one of them, which
-// may not be the one that a reader needs.
+// cacheRecheck is how often readers are woken even if no progress was reported. This is needed because a flight
+// observes only one fetch, but a key can have several at once: a fetch that was invalidated or is not stored keeps
+// running beside the next one. A reader may depend on a fetch that its flight does not observe.
 const cacheRecheck = 100 * time.Millisecond
 
 // flightOf finds the flight of a key, or makes one.

@@ -14,7 +14,7 @@ import (
 // A response that has begun must not be broken by eviction, because the backend may not send the same bytes again. So
 // before a request sends the head, it pins all the slices that it needs. Slices from a running fetch are pinned as they
 // arrive. Each slice is released once the client has received it. If slices are missing, the request loads them first,
-// fetches the whole response again, or passes.
+// fetches the whole response again, or bypasses the cache.
 //
 // Only two kinds of responses load slices after their head: long ranges, and large files on a disk. Loading all their
 // slices first would delay the first byte too long. Both need a strong validator.
@@ -55,7 +55,8 @@ type heldPiece struct {
 	charged    bool // set only on the last of consecutive pieces in one segment
 }
 
-// pinAndBegin pins the bytes of the response, and then begins to send it. It returns false if the request passes.
+// pinAndBegin pins the bytes of the response, and then begins to send it. It returns false if the request bypasses the
+// cache.
 func (r *Reader) pinAndBegin(now time.Time) bool {
 	b := &r.Body
 	state := b.Object.State()
@@ -135,7 +136,7 @@ func (r *Reader) holdMore() {
 	if b := &r.Body; !b.lost && r.hold() {
 		b.held.done, b.held.gaps = true, true
 		if r.readsOwnFetch() {
-			r.leaveFetch() // the request no longer pauses the fetch, so the fetch must end with its other readers
+			r.leaveFetch() // this request no longer limits the fetch's pace, so it must not keep the fetch alive either
 		}
 	}
 }
@@ -165,8 +166,8 @@ func (h *heldBody) releasePiece(p *heldPiece) {
 	p.part.Release()
 }
 
-// preload waits for the next missing slice before the response begins. It returns false if the request
-// passes.
+// preload waits for the next missing slice before the response begins. It returns false if the request bypasses the
+// cache.
 func (r *Reader) preload(now time.Time) bool {
 	b := &r.Body
 	if !b.preloading && !r.planPreload() || r.replaced {

@@ -62,7 +62,8 @@ func (r *Reader) invalidateOwnURLs() {
 	for _, target := range httpcache.Destination(req.Target, req.Header) {
 		r.invalidateRouted(target)
 	}
-	// The route of the destination may depend on headers, which invalidateRouted lacks.
+	// Also invalidate the destination directly. invalidateRouted has no request headers, so it may pick the wrong
+	// route.
 	for _, target := range httpcache.Destination(r.target(), r.request.Header) {
 		r.invalidateTarget(target)
 	}
@@ -131,8 +132,9 @@ func (r *Reader) awaitsInvalidation() bool {
 // A request stops waiting for other requests' fetches once MaxInvalidatedWaits of those fetches have been invalidated.
 const MaxInvalidatedWaits = 2
 
-// keepsBeingInvalidated reports whether invalidations keep removing the responses that the request waits for. Each fetch then
-// serves only the request that caused it, so waiting requests would be served one at a time.
+// keepsBeingInvalidated reports whether invalidations keep removing the responses that the request waits for. The
+// request should then stop waiting. An invalidated fetch serves only the request that caused it, so the waiting
+// requests would be served one at a time.
 func (r *Reader) keepsBeingInvalidated() bool {
 	s := &r.invalidation
 	if at := r.cache.Store.InvalidatedAt(r.key); s.looks == 0 || at != s.seen {

@@ -120,7 +120,7 @@ func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	if len(names) == 0 && !lost {
-		return // another thread just got the confirmation; if a needless message failed, no later one would clear the failure
+		return // another thread just got the confirmation; an empty message could fail, and no later message would clear that failure
 	}
 	text := allNames
 	if !lost {

@@ -243,9 +243,10 @@ const userMark = "\x00user"
 
 // find looks the request up in the store. If the state is Filling or Whole, the returned object is pinned.
 //
-// A backend may forbid sharing its response to an identified user, but allow sharing its response to anonymous users of
-// the same URL. Anonymous users must not be affected by that refusal, nor wait for the identified user's fetch. So
-// identified users read the same stored responses as everyone else, but use a separate key for fetches and refusals.
+// An identified user is one whose request has credentials; see identified. A backend may mark its response to such a
+// user as private, but allow caching of the same URL for anonymous users. The private response must not make anonymous
+// users bypass the cache, and they must not wait for its fetch either. So identified users read the same stored
+// responses as everyone else, but use a separate key for their fetches and for the "do not store" marker.
 //
 // If the policy sets a lifetime, personal requests use the separate key too, because that lifetime applies only to
 // anonymous requests.

@@ -32,9 +32,9 @@ func rulesOf(s *stock.CacheSettings) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// nodeRouteKey selects the route that serves a request from another node. It includes the rules, because routes that
-// share keys can differ in what they store. Without the rules, an owner might apply the ttl of an image route to a
-// request for a user's private page, and store that page.
+// nodeRouteKey selects the route that serves a request from another node. It includes the digest of the storage rules
+// (rulesOf), because routes that share cache keys can differ in what they store. For example, if the owner picked an
+// image route for a user's private page, it would apply that route's ttl and store the page.
 type nodeRouteKey struct{ Space, rules string }
 
 // routesForNodes returns the caches for requests of other nodes.

@@ -57,9 +57,9 @@ func (q *NodeQuery) keySpace() string {
 // errNotStored refuses a request of another node.
 var errNotStored = &l7.Error{Status: 503, Reason: lb.NotCached}
 
-// refusesNode reports whether the requesting node must use the backend itself, because this node does not consider
-// itself the owner and has no stored response. The request must not wait for a fetch here: while nodes disagree about
-// the owner, that fetch may be waiting for the requesting node.
+// refusesNode reports whether the requesting node must use the backend itself. That is the case if this node has no
+// stored response and does not consider itself the owner. Waiting for a running fetch could then deadlock: while the
+// two nodes disagree about the owner, that fetch may be waiting for the requesting node.
 func (r *Reader) refusesNode(state cachestore.State) bool {
 	q := r.fromNode
 	return q != nil && !q.owned && !isStored(state)

@@ -34,8 +34,9 @@ func (c *RouteCache) Response(x *engine.Exchange) (taken bool) {
 	return r.awaitsInvalidation()
 }
 
-// protectDroppedCookies removes each Set-Cookie that would replace a cookie which the backend has not seen. Many
-// frameworks start a new session if a request has no session cookie, and the new cookie would sign the user out.
+// protectDroppedCookies removes a Set-Cookie field if the client already has that cookie but the cache kept it from the
+// backend. For example, many frameworks start a new session if a request has no session cookie, and the new cookie
+// would sign the user out.
 func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 	if drops := c.settings.DropsCookies; drops == nil || !drops(req) {
 		return
@@ -54,8 +55,9 @@ func (c *RouteCache) protectDroppedCookies(req *l7.Request, res *l7.Response) {
 	})
 }
 
-// endRefusal lifts the refusal on a key if res would have been storable. The next request then fetches and stores the
-// response, although an earlier response could not be stored.
+// endRefusal removes the marker that makes requests for a key bypass the cache, if res would have been storable. The
+// marker was left by an earlier response that could not be stored. The next request then fetches and stores the
+// response.
 func (r *Reader) endRefusal(res *l7.Response) {
 	if !r.cache.policy.MayStore(res.Header) {
 		return
@@ -68,7 +70,7 @@ func (r *Reader) endRefusal(res *l7.Response) {
 	}
 }
 
-// passStatus maps each reason to the Cache-Status value for requests that pass.
+// passStatus maps each reason to the Cache-Status value for requests that bypass the cache.
 var passStatus = func() (texts [32]string) {
 	for _, reason := range httpcache.Reasons() {
 		status := httpcache.CacheStatus{Name: cacheName, Forward: httpcache.ForwardBypass, Detail: reason}
@@ -98,8 +100,8 @@ func (x *index) cacheKeyEnds() (ends []string) {
 }
 
 // On many routes, such as APIs, no response may be stored and every request has a different URL. Starting a fetch for
-// each would cost a fifth more than letting the request pass. So after LongStreak unstorable responses in a row, only
-// one request in sampledMisses starts a fetch. The first storable response ends this sampling.
+// each would cost a fifth more than bypassing the cache. So after LongStreak unstorable responses in a row, only one
+// request in sampledMisses starts a fetch. The first storable response ends this sampling.
 const (
 	LongStreak    = 64
 	sampledMisses = 16

@@ -210,9 +210,9 @@ func (r *Reader) edit() *l7.Error {
 	return nil
 }
 
-// compose points r.request to the head that a backend would get. All spellings of a host share one key, so the backend
-// must get the spelling that is in the key. Otherwise a client could request "Shop.example." and have the resulting 404
-// or redirect stored for everyone. For the same reason, the backend gets the query as it is in the key.
+// compose points r.request to the head that a backend would get. The host and the query in that head are spelled
+// exactly as in the cache key, because all spellings share one stored response. For example, if "Shop.example." were
+// forwarded unchanged, the backend might answer with a 404, which all clients of shop.example would then get.
 func (r *Reader) compose() {
 	if r.request == &r.x.UpstreamRequest {
 		return
@@ -343,8 +343,8 @@ func (r *Reader) use(o cachestore.Object, state cachestore.State, now time.Time)
 }
 
 // waitedForIt reports whether the stored response arrived while the request was waiting, and had a lifetime. The
-// request then accepts it even if it is stale by now. Otherwise, requests for a response that takes longer to fetch
-// than its lifetime would each fetch it in turn.
+// request then accepts the response even if it is stale by now. For example, a response that takes 3 s to fetch and
+// lives for 1 s is always stale on arrival. Without this rule, each waiting request would fetch it again in turn.
 func (r *Reader) waitedForIt() bool {
 	return r.waited && r.received > r.x.Session.Start.UnixNano() && r.stored.FreshAtOrigin(&r.query)
 }
@@ -369,7 +369,7 @@ func (r *Reader) mayUseOnError(now time.Time) bool {
 }
 
 // validate revalidates a stale response, or waits for another request that is doing so. If the response has no
-// lifetime, requests pass instead of waiting for each other.
+// lifetime, requests bypass the cache instead of waiting for each other.
 func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	if r.refusesNode(cachestore.Missing) {
 		o.Release()
@@ -401,8 +401,9 @@ func (r *Reader) validate(o cachestore.Object, now time.Time) bool {
 	return r.wait()
 }
 
-// Refresh fetches the response again while the stale one is served. It takes the version that the request has loaded,
-// because another thread may have replaced that version by now. The loaded head would not fit the new body.
+// Refresh fetches the response again while the stale one is served. version identifies the response whose head the
+// request has loaded. Another thread may have replaced that response by now, and the loaded head must not be combined
+// with the new body.
 func (r *Reader) Refresh(version uint64, now time.Time) {
 	o, state := r.cache.Store.Find(r.key, now)
 	if state == cachestore.Whole && o.Version() == version {

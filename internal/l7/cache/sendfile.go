@@ -4,9 +4,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/cachestore"
 )
 
-// Stored bodies are sent to plaintext HTTP/1 clients with sendfile, which avoids a copy. The store must then replace
-// those memory pages before it reuses them. That costs more than it saves for a short body, or for a response that is
-// requested only once. So clients that read along with a fetch get copies.
+// Stored bodies are sent to plaintext HTTP/1 clients with sendfile, which avoids a copy. But the store must then
+// replace those memory pages before it reuses them. For a short body, or a response that is requested only once, that
+// costs more than the copy. So sendfile is not used for short bodies, or while a response is still being fetched.
 const (
 	sendFileFrom  = 256 << 10 // minimum body size in bytes
 	sendFilePiece = 16 << 10

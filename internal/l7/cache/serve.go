@@ -66,7 +66,7 @@ const (
 )
 
 // serve sends a stored response, after Reader.load has copied its head. It releases o once the body is sent. It returns
-// false if the request passes.
+// false if the request bypasses the cache.
 func (r *Reader) serve(o cachestore.Object, state cachestore.State, now time.Time) bool {
 	b := &r.Body
 	b.Object, b.length = o, o.Length()

@@ -79,9 +79,8 @@ func (c *pinCounts) unpin(network networkIndex, segment int) {
 	}
 }
 
-// pinsTooMuch reports whether half of the memory is pinned and this client has used up its share. The parameter except
-// is a number of segments to leave out of the count. While the result is true, the client's further responses come from
-// the backend.
+// pinsTooMuch reports whether half of the memory is pinned and this client has used up its share. The client's further
+// responses then come from the backend. except is how many pinned segments to leave out of the count.
 func (r *Reader) pinsTooMuch(except int32) bool {
 	pinned := &r.thread.cache.Memory.Pinned
 	limit := min(r.cache.Store.Segments()/max(1, r.x.View.Config.Workers.Processes), len(pinned.bySegment)) / 2

@@ -50,7 +50,7 @@ func (r *Reader) refusesParts(now time.Time) bool {
 }
 
 // open stores the head of a 206 and the slice that it carries. If that is not allowed, the request that caused the
-// fetch passes, and so do other range requests for a while.
+// fetch bypasses the cache, and so do other range requests for a while.
 func (f *fetch) open(res *l7.Response, now time.Time) {
 	response := httpcache.Response{Status: res.Status, Fields: res.Header, Length: res.Length, Asked: f.since, Received: now}
 	object, part, reason := f.cache.partial.StorePart(&f.query, &response)
@@ -98,7 +98,8 @@ func (f *fetch) storeHead(o *httpcache.Object, res *httpcache.Response, part htt
 	return stored, httpcache.None
 }
 
-// refuseParts makes range requests for the key pass for some time. A request for the whole response may still store it.
+// refuseParts makes range requests for the key bypass the cache for some time. A request for the whole response may
+// still store it.
 func (f *fetch) refuseParts(reason httpcache.Reason, status int, now time.Time) {
 	until := now.Add(uncacheableFor)
 	switch {
@@ -120,8 +121,8 @@ func (f *fetch) refuseParts(reason httpcache.Reason, status int, now time.Time) 
 	f.flight.progress()
 }
 
-// exceeds reports whether the request asks for more bytes of a partially stored response than the size limit for one
-// body. The slices that it fetches would then evict everything else.
+// exceeds reports whether the request asks for more bytes of a partially stored response than one body may have in the
+// cache. Storing the slices for such a request would evict everything else.
 func (r *Reader) exceeds(a *httpcache.Answer, length int64) bool {
 	if length <= r.cache.limit || r.query.Method != "GET" || a.Status != 200 && a.Status != 206 {
 		return false
@@ -236,8 +237,8 @@ func (f *fetch) mayStorePart(res *l7.Response, now time.Time) bool {
 	return reason == httpcache.None
 }
 
-// Forget removes the given version of a stored response, or any version if version is 0. Requests for the key then pass
-// with the given reason until the given time.
+// Forget removes the given version of a stored response, or any version if version is 0. Requests for the key then
+// bypass the cache with the given reason until the given time.
 func (c *RouteCache) Forget(t *thread, key []byte, version uint64, until time.Time, reason httpcache.Reason) {
 	now := t.Loop.Time()
 	o, state := c.Store.Find(key, now)

@@ -75,7 +75,7 @@ func (f *fetch) giveUnshared(fields []l7.Field) {
 }
 
 // relay passes a response directly to the request that caused the fetch. The backend did not see that request's
-// conditions or range, so relay applies them itself, or lets the request pass.
+// conditions or range, so relay applies them itself, or lets the request bypass the cache.
 func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason httpcache.Reason, end bool) {
 	r := f.waiting()
 	if r == nil {
@@ -164,8 +164,9 @@ func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (
 	return claim.Keep(t.Scratch, f.meta(o, fields, 0))
 }
 
-// lastFetch describes a fetch whose head is being stored now. It does not use the loop's cached time, which may be
-// earlier than the start of requests that wait on other threads.
+// lastFetch describes a fetch whose head is being stored now. It reads the real clock, because waiting requests compare
+// this time with their own start. The loop's cached time could make the response look older than a request on another
+// thread.
 func (f *fetch) lastFetch() fetchRecord {
 	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
 }
@@ -210,7 +211,7 @@ func (f *fetch) confirm(res *l7.Response, now time.Time) {
 }
 
 // giveUpdated handles a 304 that may not be stored. If the 304 sets a cookie, the request gets the stored body with the
-// new fields, because the backend might not send that cookie a second time. Otherwise the request passes.
+// new fields, because the backend might not send that cookie a second time. Otherwise the request bypasses the cache.
 func (f *fetch) giveUpdated(o cachestore.Object, fields l7.Header, setsCookie bool) {
 	r := f.waiting()
 	if r != nil && setsCookie && r.fromNode == nil {

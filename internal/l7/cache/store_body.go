@@ -55,8 +55,8 @@ func (f *fetch) write(p []byte) (rest []byte, ok bool) {
 }
 
 // pauseForStore pauses the backend until the next tick if the store is full or all readers are too far behind, and
-// reports whether it did. A reader in another worker can ask for a pause at any moment. No other function may act on
-// such a request, because only this one sets the timer that ends the pause.
+// reports whether it did. A reader in another worker can ask for a pause at any moment. Only this function may start
+// that pause, because only it sets the timer that ends the pause.
 func (f *fetch) pauseForStore() bool {
 	l := f.thread.Loop
 	f.waitsForStore = len(f.pending) > 0 || !f.bodyEnded && f.fill.Paused(l.Time())

@@ -11,9 +11,9 @@ import (
 
 // # Disks
 //
-// A disk holds copies of the records that were requested more than once. The index refers to them from slots that no
-// record in memory needs, so a disk costs no extra memory, and one lookup finds both kinds. A fetch first tries
-// Fill.Restore, which loads the copy back into memory.
+// A disk holds copies of the records that were requested more than once. The index entries for these copies use slots
+// that the records in memory leave free. So a disk costs no extra memory, and one lookup covers both memory and disks.
+// A fetch first tries Fill.Restore, which loads the copy back into memory.
 //
 // A copy on disk never differs from the record in memory:
 //
@@ -24,8 +24,8 @@ import (
 //
 // If C1 comes before P2, P2 removes the copy. Otherwise P1 comes before C2, which notices it.
 //
-// A newly created memory takes its hash seed and the purge orders from a disk, so that the records there stay valid
-// (disk_purge.go). The index is rebuilt from the disk's tables.
+// A newly created shared memory area takes its hash seed and the purge orders from a disk, so that the records there
+// stay valid (disk_purge.go). The index is rebuilt from the disk's tables.
 
 // MaxDisks is how many disks a store uses.
 const MaxDisks = 8

@@ -104,9 +104,9 @@ func (c *copies) write(d *disk) {
 		return
 	}
 	fetched := c.fetched
-	// First write all purge orders that the copies were checked against. If the copies came first and the host then
-	// stopped, new orders would reuse the numbers of the unwritten ones, and the copies would seem already checked
-	// against them.
+	// Write the purge orders before the copies, because each copy records the number of the last order that it was
+	// checked against. Suppose the host stopped after writing a copy checked against order 10, but before writing that
+	// order. The next purge would get the number 10 again, and the copy would escape it.
 	c.batch.Write(d.writeOrders, func(n int, hash, place uint64) {
 		d.s.use(func() { d.insert(hash, place, fetched[n], func(uint64) bool { return true }) })
 	})

@@ -11,10 +11,12 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// The marks of copies on disks never advance. If copies were compared with the memory's invalidation table, its rising
-// floors would eventually invalidate them all. So copies are compared with a second table, which each disk stores in
-// its header. This table gets fewer invalidations: only those of tags, and those of URLs that appear in a Bloom filter
-// of the copies.
+// A record's mark is the time up to which it has been checked for invalidations. The mark of a copy on disk never
+// advances. The memory's invalidation table forgets old entries by treating everything older as invalid, so it would
+// eventually invalidate all copies.
+//
+// Copies are therefore compared with a second table, which each disk stores in its header. This table fills more
+// slowly. It gets only invalidations of tags, and of URLs that appear in a Bloom filter of the copies.
 //
 // No invalidation is lost while a copy is being made. The maintenance sets a URL's bits in the filter before it checks
 // the object, and an invalidation reads the bits after it has swapped the clock. So either the check fails, or the
@@ -28,8 +30,8 @@ const (
 	bucketsPerPage   = diskSinceBuckets / diskSincePages
 )
 
-// label returns the value that a disk's tables store for a record's URL, from which a new memory can rebuild the Bloom
-// filter. It is never 0, because 0 marks the later slices of a body.
+// label returns the value that a disk's tables store for a record's URL, from which a new shared memory area can
+// rebuild the Bloom filter. It is never 0, because 0 marks the later slices of a body.
 func label(place uint64) uint32 { return uint32(place>>16) | 1 }
 
 // filterWords holds one word from each of the two generations of the Bloom filter, see ageFilter.
@@ -99,7 +101,7 @@ func (s *Store) invalidateOnDisks(n Name, place, since uint64) {
 }
 
 // diskMark returns the mark for the copy of a valid object. It is capped at the latest time in the disks' invalidation
-// table, because a new memory's clock starts there.
+// table, because a new shared memory area's clock starts there.
 func (s *Store) diskMark(o Object) uint64 { return min(o.r.mark.Load(), s.header.diskClock.Load()) }
 
 // pageSet has one bit for each page of the disks' invalidation table.
@@ -193,7 +195,7 @@ func (t sinceTable) last() (since uint64) {
 	return since
 }
 
-// inheritInvalidations loads into a new memory the invalidation tables of all disks that have this seed.
+// inheritInvalidations loads into a new shared memory area the invalidation tables of all disks that have this seed.
 func (s *Store) inheritInvalidations(all []*inherited, seed siphash.Key) error {
 	merged := make(sinceTable, diskSinceBuckets)
 	for _, in := range all {

@@ -8,9 +8,10 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// Another node keeps its copies on disk while it is down. The invalidations that it misses meanwhile must therefore
-// outlive this node's memory. So each process writes the outbox to the disks when it exits, and a new memory loads it
-// from there. After a crash the saved outbox may be out of date, which only repeats invalidations.
+// The outbox holds the invalidations that other nodes have not confirmed yet. A node that is down keeps its cached
+// responses on disk, so it still needs these invalidations later, even if this node restarts meanwhile. So each process
+// writes the outbox to the disks when it exits, and a new shared memory area loads it from there. After a crash the
+// saved outbox may be out of date, which only repeats invalidations.
 
 const (
 	// The saved outbox has a checksum, the number of names, the peers, and the last savedNames names.
@@ -51,7 +52,7 @@ func (s *Store) copyOutbox() savedOutbox {
 	return o
 }
 
-// writeAtExit writes all that a new memory needs. The lock keeps other processes from replacing the outbox
+// writeAtExit writes all that a new shared memory area needs. The lock keeps other processes from replacing the outbox
 // by an older one.
 func (d *disk) writeAtExit() {
 	lock := lockDiskTables + int(d.number)
@@ -79,7 +80,7 @@ func readOutbox(f cachedisk.File, seed siphash.Key) savedOutbox {
 	return o
 }
 
-// inheritOutbox gives a new memory the latest outbox of the disks with this seed.
+// inheritOutbox gives a new shared memory area the latest outbox of the disks with this seed.
 func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 	var o savedOutbox
 	for _, in := range all {
@@ -103,9 +104,9 @@ func (s *Store) inheritOutbox(all []*inherited, seed siphash.Key) error {
 	return nil
 }
 
-// restore returns the ring with the saved names. If older names were not saved, it advances the counters in o by one
-// lap of the ring. It skips the counters of nodes that still need the unsaved names. These nodes are then more than a
-// lap behind, so Unconfirmed reports their names as lost.
+// restore returns the ring with the saved names. If older names were not saved, the nodes that still need them must be
+// told that they are lost. For that, restore advances all other counters in o by one lap of the ring. The nodes that
+// were left behind are then more than a lap back, which Unconfirmed reports as lost names.
 func (o savedOutbox) restore() (ring []byte) {
 	ring, names := make([]byte, outboxSize*8), o[savedRing:]
 	first := o.announced() - uint64(len(names)/8)

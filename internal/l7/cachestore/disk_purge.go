@@ -43,7 +43,7 @@ func (h *diskHeader) bytes() []byte {
 
 func (h *diskHeader) valid() bool { return h.magic == magic && h.layout == diskLayout }
 
-// inherited is what a new memory takes from a disk.
+// inherited is what a new shared memory area takes from a disk.
 type inherited struct {
 	seed   siphash.Key
 	last   uint64 // number of the last purge order
@@ -52,8 +52,8 @@ type inherited struct {
 	outbox savedOutbox
 }
 
-// inherit copies the disks' seed and purge orders into a new memory, so that the records on the disks stay valid. A
-// disk whose seed differs from the first disk's starts empty.
+// inherit copies the disks' seed and purge orders into a new shared memory area, so that the records on the disks stay
+// valid. A disk whose seed differs from the first disk's starts empty.
 func (s *Store) inherit(have *format, disks []Disk) error {
 	var best *inherited
 	all := readAllInherited(disks)
@@ -103,7 +103,7 @@ func readAllInherited(disks []Disk) []*inherited {
 	return all
 }
 
-// readInherited reads what a new memory takes from a disk. It returns nil if the file has no valid header.
+// readInherited reads what a new shared memory area takes from a disk. It returns nil if the file has no valid header.
 func readInherited(f cachedisk.File) *inherited {
 	var h diskHeader
 	if _, err := f.ReadAt(h.bytes(), 0); err != nil || !h.valid() {
@@ -231,7 +231,7 @@ func (s *Store) AwaitRecord(ctx context.Context) error {
 }
 
 // Flush waits up to 2 s until the disks in use have recorded the purges, the invalidations and the outbox. A process
-// that exits without Close must call it, because a new memory learns these things only from the disks.
+// that exits without Close must call it, because a new shared memory area learns these things only from the disks.
 func (s *Store) Flush() {
 	ctx, cancel := context.WithTimeout(context.Background(), recordWait)
 	defer cancel()
@@ -259,8 +259,8 @@ func (d *disk) flush(ctx context.Context) {
 	}
 }
 
-// Recorded reports, after AwaitRecord, whether a new memory would find the purges so far on a disk. It
-// is true without disks.
+// Recorded reports, after AwaitRecord, whether a new shared memory area would find the purges so far on a disk. It is
+// true without disks.
 func (s *Store) Recorded() bool {
 	return len(s.disks) == 0 || slices.ContainsFunc(s.disks, func(d *disk) bool { return d.joined.Load() && !d.Out() })
 }

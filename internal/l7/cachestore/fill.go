@@ -97,8 +97,8 @@ func (w *Writer) Refresh(o Object, now time.Time) *Fill {
 	return f
 }
 
-// Head stores the head and publishes the object as Filling. The head is opaque to the store.
-// After an error the response has to pass unstored, and Refuse or Break ends the Fill.
+// Head stores the head and publishes the object as Filling. The head is opaque to the store. After an error the
+// response has to be forwarded without being stored, and Refuse or Break ends the Fill.
 func (f *Fill) Head(head []byte, m Meta) error {
 	b := f.blank(m.Length, f.w.s.newVersion())
 	b.inline = unknownInline
@@ -233,8 +233,8 @@ func (f *Fill) replaceOld(e entry) bool {
 }
 
 // Copied marks the object as a copy of one that another node fetched at the given time. Purge orders issued since that
-// time apply to the copy, because the other node may have missed them. The copy survives eviction only if it is
-// requested again while it is new, since the other node keeps the object anyway. Call Copied before Head or Keep.
+// time apply to the copy, because the other node may have missed them. The other node also keeps the object, so the
+// copy is evicted early unless it is soon requested again. Call Copied before Head or Keep.
 func (f *Fill) Copied(fetched time.Time) {
 	f.copied = true
 	f.born = f.w.s.orderBefore(f.born, fetched)
@@ -366,7 +366,7 @@ func (f *Fill) Refuse(until time.Time, reason uint8) {
 	f.close(Broken)
 }
 
-// Accept ends a refusal before its time, so that the next Begin can win.
+// Accept undoes Fill.Refuse early, so that the next Begin may fetch the key.
 func (s *Store) Accept(key []byte) {
 	hash := s.header.seed.Sum(key)
 	b := s.bucket(hash)

@@ -6,8 +6,8 @@ import (
 	"github.com/cirque-lb/lb/internal/siphash"
 )
 
-// newSeed makes the hashes of each memory unpredictable, so that clients cannot select URLs
-// that share a bucket.
+// newSeed makes the hashes of each shared memory area unpredictable, so that clients cannot select URLs that share a
+// bucket.
 func newSeed() siphash.Key {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails

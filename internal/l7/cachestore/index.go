@@ -16,7 +16,7 @@ import (
 // which readers load first. Apart from single atomic words, nothing that a reader may read is written twice. A record
 // may give unused space back to its writer, but that space lies beyond the record's size.
 //
-// Reclamation. An index entry that refers to a segment proves that the segment is not reused.
+// Reclamation. A segment is never reused while an index entry refers to it.
 //
 //	reader                                  maintenance
 //	R1 load the entry e                     M1 replace all entries that refer to the segment
@@ -121,11 +121,11 @@ func countHit(at *atomic.Uint64, record entry) {
 	}
 }
 
-// reasonBits is how many bits of a refusal's place hold the caller's reason.
+// reasonBits is how many bits in the place field of a kindRefused entry hold the caller's reason.
 const reasonBits = 5
 
-// refusedPlace encodes a refusal for the place field of an entry: its end, in seconds since the memory was created, and
-// its reason.
+// refusedPlace encodes the place field of a kindRefused entry. The field holds the end time, in seconds since the
+// shared memory was created, and the reason.
 func (s *Store) refusedPlace(until time.Time, reason uint8) uint64 {
 	end := min(max(until.Unix()-s.header.created, 0), 1<<(35-reasonBits)-1)
 	return uint64(end)<<reasonBits | uint64(reason)&(1<<reasonBits-1)
@@ -205,8 +205,8 @@ func (s *Store) occupied(b *bucket, own *atomic.Uint64, hash uint64, key []byte,
 }
 
 // vacancy selects the slot for a new entry: a free one, or else the one whose record has the fewest hits. hits is the
-// new entry's initial hit count. It is 1 if a record with the same tag was evicted from the bucket or is on a disk,
-// because the object has then been requested before.
+// new entry's initial hit count. It is 1 if the object has been requested before, which shows in a record with the same
+// tag that was evicted from the bucket or is on a disk.
 func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint64, old entry, hits uint64) {
 	best := 100
 	for i := range b {
@@ -248,8 +248,8 @@ func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint6
 	return at, old, hits
 }
 
-// costDisk ranks the slot of a record on a disk. vacancy takes the slot with the lowest cost, and only free slots cost
-// less.
+// costDisk is the cost of taking the slot of a record on a disk. vacancy takes the slot with the lowest cost, and only
+// free slots cost less.
 const costDisk = 2
 
 // insert publishes a record without a claim. The caller ensures that no other process can store the same key meanwhile.

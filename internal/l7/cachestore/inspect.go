@@ -37,8 +37,8 @@ func (o Object) Stored() (bytes int64, slices, all int) {
 	return bytes, slices, all
 }
 
-// Refusal returns the reason and the end time of a key's last refusal. The end may be in the past. found is false if no
-// refusal is recorded.
+// Refusal returns the reason and the end time that Fill.Refuse last recorded for a key. The end may be in the past.
+// found is false if no refusal is recorded.
 func (s *Store) Refusal(key []byte) (reason uint8, until time.Time, found bool) {
 	hash := s.header.seed.Sum(key)
 	b := s.bucket(hash)

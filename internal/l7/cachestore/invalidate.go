@@ -57,7 +57,7 @@ func ticks(t time.Time) uint64 { return uint64(max(t.UnixNano(), 0)) >> tickShif
 // sinceBucket is a cache line of a sinceTable. An entry has the upper 16 bits of a place, and a time.
 type sinceBucket struct {
 	entries [7]atomic.Uint64
-	floor   atomic.Uint64 // the latest time among overwritten entries; applies to all names in the bucket
+	floor   atomic.Uint64 // the latest time among overwritten entries; every name in the bucket counts as invalidated then
 }
 
 // sinceTable has the time of the last invalidation of each name. It may return a later time than the
@@ -67,8 +67,9 @@ type sinceTable []sinceBucket
 const (
 	sinceBuckets = 1 << 16 // 4 MiB
 
-	// sweepAfter is the number of invalidations after which the maintenance advances the marks of all records in
-	// memory. That many invalidations overflow only one bucket in 16 million, so floors rarely remove a record.
+	// sweepAfter is the number of invalidations after which the maintenance checks all records in memory and advances
+	// their marks. This keeps a bucket's floor from removing valid records. The floor can pass a mark only if the
+	// bucket overflows between two sweeps, which happens to one bucket in 16 million.
 	sweepAfter = sinceBuckets / 2
 )
 
@@ -178,11 +179,12 @@ func (s *Store) lastInvalidation(t sinceTable, read func(*sinceBucket, uint64) u
 	return since
 }
 
-// invalidatedSince reports whether an object was invalidated after t. It ignores the floors, because with them every
-// old object from another node would count as invalidated.
+// invalidatedSince reports whether an object was invalidated after t. It counts only exact entries and ignores
+// sinceBucket.floor. The floor applies to every name in its bucket, so every old object from another node would count
+// as invalidated.
 func (s *Store) invalidatedSince(t time.Time, key, tags []byte) bool {
 	since := s.lastInvalidation(s.since, (*sinceBucket).exact, key, tags)
-	if s.HasDisks() { // the disks also know invalidations from earlier memories
+	if s.HasDisks() { // the disks also know invalidations from before this shared memory was created
 		since = max(since, s.lastInvalidation(s.diskSince, (*sinceBucket).exact, key, tags))
 	}
 	return since > ticks(t)

@@ -36,7 +36,7 @@ func (s *Store) runMaintenance() {
 				s.maintain()
 			}
 		case <-s.wake:
-			// Retry, because the process that holds the lock may have checked before the need arose.
+			// Retry if another process holds the lock, because its round may have begun before the present need arose.
 			for tries := 0; tries < 100 && !s.maintain(); tries++ {
 				time.Sleep(time.Millisecond)
 			}

@@ -35,14 +35,15 @@ const (
 	// MinSize is the smallest memory that Create accepts.
 	MinSize = 32 << 20
 
-	// segmentSize is the unit of eviction. It equals the size of a huge page. If a hole is punched into only part of a
-	// huge page, the kernel zeroes that part in place, while a socket may still be sending from it.
+	// segmentSize is the unit of eviction. It equals the size of a huge page, so that freeing a segment drops whole
+	// pages. Freeing only part of a huge page would make the kernel zero that part in place, while a socket may still
+	// be sending from it.
 	segmentSize = 2 << 20
 
 	magic = cachedisk.Magic
 
 	// Layout must be incremented whenever the structures below change, or the caller's encoding of heads does.
-	// Processes with different layouts cannot share a memory.
+	// Processes with different layouts cannot use the same shared memory area.
 	Layout = 5
 
 	maxProcesses  = 1024
@@ -52,14 +53,14 @@ const (
 	pageSize      = 4096
 )
 
-// format identifies a memory. The first process that opens it writes the format, and nothing
-// changes it later.
+// format identifies a shared memory area. The first process that opens it writes the format, and nothing changes it
+// later.
 type format struct {
 	magic   uint64 // written last; 0 means that the memory is new
 	layout  uint64
 	seed    siphash.Key // seed of all hashes
 	created int64       // Unix time in seconds
-	// first is the base of object versions. It is random, because disks hold versions from earlier memories.
+	// first is the base of object versions. It is random, because disks hold versions from earlier shared memory areas.
 	first uint64
 }
 
@@ -106,7 +107,7 @@ type parts struct {
 	since, diskSince, outbox, peers, copiedURLs, filterSize int64
 }
 
-// arrange returns the parts of a memory that stores up to size bytes.
+// arrange returns the parts of a shared memory area that stores up to size bytes.
 func arrange(size int64) parts {
 	var p parts
 	p.bucketCount = size / 2048 // one 8-byte entry per 256 bytes, so the index takes 1/32 of the memory
@@ -177,9 +178,9 @@ type Store struct {
 	noHugePage time.Time // when the maintenance last failed to get a huge page
 }
 
-// Create returns a new memory that stores up to size bytes, index included. Processes share it
-// by its descriptor. Pages are allocated when they are first used. The first Open decides the
-// layout, so a process can create a memory for programs of another version.
+// Create returns a new shared memory area that stores up to size bytes, index included. Processes share it by its
+// descriptor. Pages are allocated when they are first used. The first Open decides the layout, so a process can create
+// a shared memory area for programs of another version.
 func Create(size int64) (*os.File, error) {
 	if size < MinSize {
 		return nil, fmt.Errorf("create cache memory: %d bytes are less than the minimum of %d", size, int64(MinSize))
@@ -201,11 +202,11 @@ func Create(size int64) (*os.File, error) {
 	return f, nil
 }
 
-// fileSize is the same in all layouts. One half is for records and index. The other half is for
-// the sparse tables of any layout, and stays mostly without pages.
+// fileSize returns the size of the memory file, which is the same in all layouts. One half is for records and the
+// index. The other half leaves room for the sparse tables of any layout, and most of its pages are never allocated.
 func fileSize(size int64) int64 { return 2 * roundUp(size, segmentSize) }
 
-// Fits reports whether a memory has the size that Create would give it, and Open accepts it.
+// Fits reports whether a shared memory area has the size that Create would give it, and Open accepts it.
 func Fits(f *os.File, size int64) bool {
 	info, err := f.Stat()
 	if err != nil || info.Size() != fileSize(size) {
@@ -215,12 +216,11 @@ func Fits(f *os.File, size int64) bool {
 	return err == nil && (have.magic == 0 || have.magic == magic && have.layout == Layout)
 }
 
-// ErrLayout reports a memory that another version of the program created.
+// ErrLayout reports a shared memory area that another version of the program created.
 var ErrLayout = errors.New("the cache memory has another layout")
 
-// Open maps the memory behind f for this process and starts its maintenance. The caller keeps
-// f, and may close it. ErrLayout means that the caller has to create a new memory. All processes
-// pass the same disks.
+// Open maps the memory behind f for this process and starts its maintenance. The caller keeps f, and may close it.
+// ErrLayout means that the caller has to create a new shared memory area. All processes pass the same disks.
 func Open(f *os.File, disks ...Disk) (*Store, error) { return OpenFor(1, f, disks...) }
 
 // OpenFor is Open for a process with several threads that call FindFor.
@@ -340,8 +340,8 @@ func readFormat(f *os.File) (have format, err error) {
 	return have, nil
 }
 
-// writeFormat initialises a new memory. It writes the magic last, so the memory still counts as new if the process is
-// killed halfway.
+// writeFormat initialises a new shared memory area. It writes the magic last, so the memory still counts as new if the
+// process is killed halfway.
 func (s *Store) writeFormat(disks []Disk) error {
 	f := s.file
 	have, err := readFormat(f)

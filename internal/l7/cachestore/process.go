@@ -111,7 +111,8 @@ func (s *Store) releaseEntry(i int) {
 // releaseDeadEntries looks for entries whose process ended without leaving.
 func (s *Store) releaseDeadEntries() {
 	for i := range s.processes {
-		isOwn := func(l lane) bool { return l.entry == i } // locking an own entry would succeed, and make it look dead
+		// Skip this process's own entries: locking one would succeed, and make it look dead.
+		isOwn := func(l lane) bool { return l.entry == i }
 		if s.processes[i].used.Load() != 0 && !slices.ContainsFunc(s.lanes, isOwn) && s.lock(i) {
 			s.releaseEntry(i)
 			s.unlock(i)

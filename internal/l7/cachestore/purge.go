@@ -15,8 +15,8 @@ import (
 // soon as Purge returns, however many objects it affects. The maintenance checks all objects afterwards, which frees
 // the ring for further orders.
 //
-// An object is as old as the start of its fetch. An order therefore also removes the response
-// of a fetch that was under way.
+// For this check, an object counts as created when its fetch started. An order therefore also removes the response of a
+// fetch that was under way.
 
 // Scope is the kind of objects that a purge concerns.
 type Scope uint8

@@ -48,8 +48,8 @@ func (o Object) MarkRead(now time.Time) bool {
 // Read reports whether a MarkRead lease on the object is still valid. It is false before Head.
 func (f *Fill) Read(now time.Time) bool { return f.head.s != nil && isValid(f.head.r.read.Load(), now) }
 
-// Abandon rejects further readers, so that Break will not cut any off. It reports false, and changes nothing, while a
-// MarkRead lease is valid.
+// Abandon rejects further readers, so that a following Break cannot cut a reader off. If the object has a reader
+// already (a valid MarkRead lease), Abandon changes nothing and reports false.
 func (f *Fill) Abandon(now time.Time) bool {
 	old := f.head.r.read.Load()
 	return !isValid(old, now) && f.head.r.read.CompareAndSwap(old, leaseClosed)

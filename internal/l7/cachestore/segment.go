@@ -54,7 +54,7 @@ func (s *Store) takeReady(leave int) (uint32, bool) {
 		if n == 0 || !hint.CompareAndSwap(n, 0) || n > uint64(len(s.segments)) {
 			continue
 		}
-		// The segment's own word decides. The hint may be old.
+		// The entry in header.ready is only a hint and may be out of date, so the segment's own word decides.
 		if s.segments[n-1].CompareAndSwap(segmentWord(stateReady, 0), segmentWord(stateOpen, uint64(s.process))) {
 			return uint32(n - 1), true
 		}

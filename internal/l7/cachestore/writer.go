@@ -218,8 +218,9 @@ func (w *Writer) copyOn(o Object) (part, bool) {
 	r.inline.Store(int64(len(body)))
 	r.size.Store(o.r.size.Load())
 	r.mark.Store(o.r.mark.Load())
-	// A soft purge changes the expiry first and the order number second. Copy them in the opposite sequence. If the
-	// copy then misses the new expiry, it has the old order number too, so the purge is applied again.
+	// A soft purge may be running. It writes the expiry first and the order number second, so copy the order number
+	// first. If the copy then gets the old expiry, it also has the old order number, and the purge is applied to it
+	// later.
 	r.checked.Store(o.r.checked.Load())
 	r.expires.Store(o.r.expires.Load())
 	r.refresher.Store(0) // the worst case is a second refresh

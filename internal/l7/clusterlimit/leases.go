@@ -31,8 +31,8 @@ const methodLease = "LEASE"
 
 const renewLease, releaseLease = 0, -1
 
-// leaseRejected is the wait reported for a request above the limit. It is nominal, because nobody knows when another
-// request will end.
+// leaseRejected is the waiting time that is reported for a request above the limit. It is only a non-zero placeholder,
+// because nobody knows when another request will end.
 const leaseRejected = time.Nanosecond
 
 // lease is a request in progress that a filter limits.

@@ -20,14 +20,15 @@ import (
 //
 //	client ── rateStage ── rateBatch ══ TLS ══ countForNode ── quota.Table of the owner
 //
-// If the owner does not answer within RateWait, the node counts the request against its own share of the rate. But the
-// owner may merely be busy, and may have given the whole rate to other nodes. So until OwnerSilence has passed, a
-// request continues only if no other recent request has used the share. All other requests keep waiting for the owner.
-// A late owner thus causes no wrong rejection, and each node lets at most one extra request of a burst through.
+// If the owner does not answer within RateWait, the node falls back on its own share of the rate, such as a third in a
+// cluster of three. But the owner may merely be busy, and may already have given the whole rate to other nodes. So
+// until OwnerSilence has passed, the node lets a request through only if no other recent request has used the share.
+// All other requests keep waiting for the owner. A late owner thus causes no wrong rejection, and each node lets at
+// most one extra request of a burst through.
 //
 // The nodes notice a membership change at different times. So for a while after a change, both the former and the new
-// owner of a key must allow a request. All nodes ask the owners in the same order, by name. That way one owner sees the
-// requests of all nodes, and two requests cannot each use up the last permit at a different owner.
+// owner of a key must allow a request. All nodes ask the owners in the same order, by name, so the first owner sees the
+// requests of all nodes. In different orders, two requests could each use up the last permit at a different owner.
 
 const (
 	// DefaultRateWait is the time after which an owner is late.
@@ -115,9 +116,9 @@ func (q *rateCheck) noteDelay(r stock.Rate, result time.Duration) (wait time.Dur
 	return max(0, result)
 }
 
-// rateAtOwner returns the rate that the next owner applies. Requests may reach a second owner in a different order, so
-// that owner gets half an interval of extra tolerance. With it, the second owner allows every burst that the first one
-// allowed.
+// rateAtOwner returns the rate that the next owner applies. If a key has two owners, requests may reach the second in a
+// different order from the first. So the second owner gets half an interval of extra tolerance, which lets it allow
+// every burst that the first one allowed.
 func (q *rateCheck) rateAtOwner() stock.Rate {
 	r := q.rate
 	if q.next > 0 {

@@ -15,8 +15,8 @@ import (
 //
 // Like the congestion window of FAST TCP (Wei et al., 2006), the limit is the throughput times a target latency. For
 // example, a pool that serves 120 requests a second gets a limit of 36 for a target of 300 ms. If latency is above the
-// target, the limit falls. If the throughput then falls too but the latency does not, the requests are slow for another
-// reason. In that case the target doubles until the limit no longer delays the requests.
+// target, the limit falls. If that lowers the throughput but not the latency, the cause of the latency was not a queue.
+// In that case the target doubles until the limit no longer delays the requests.
 //
 // Processes and nodes exchange no messages. All processes see the same queue, and choose their targets from the same
 // short list. A process with a lower target loses throughput to the other processes, so it raises its target until all
@@ -69,8 +69,8 @@ type round struct {
 }
 
 const (
-	// minTarget is short enough for a visitor. In a pool where a request takes 100 ms, this target leaves two requests
-	// waiting for each backend worker.
+	// minTarget is the lowest target latency. It is short enough not to bother a visitor, and long enough to keep the
+	// backends busy. For example, if a request takes 100 ms, it leaves two requests waiting for each backend worker.
 	minTarget = 300 * time.Millisecond
 	// anchor is the fraction of the window that is based on the capacity instead of the last round.
 	anchor             = 0.15
@@ -120,9 +120,9 @@ func (l *Limit) NeedsResponse(c Class, latency, now time.Duration) bool {
 	return latency >= slowResponse || l.AppliesTo(c) || l.history[c].isDue(now)
 }
 
-// Observe records a response. maxWait is how long a request may wait for a permit. The limit stays off if the target
-// latency would exceed half of maxWait, because the proxy's queue would then hold fewer requests than the backends'
-// queues. If maxWait is 0, the limit is always off and only SeesQueue works.
+// Observe records a response. maxWait is how long a request may wait in the proxy for a permit. The limit stays off if
+// the target latency would exceed half of maxWait. With so short a wait, the proxy could queue fewer requests than the
+// backends do. If maxWait is 0, the limit is always off and only SeesQueue works.
 func (l *Limit) Observe(r Response, now, maxWait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -180,8 +180,9 @@ func (l *Limit) watch(r Response, now, maxWait time.Duration) {
 }
 
 // noteQueue makes SeesQueue true until a response of the class is faster than endsBelow. A queue that keeps growing is
-// detected several times, but only the first endsBelow counts. The later ones derive from a usual latency that the
-// queue itself has raised, so a response that took several seconds could pass for the end of the queue.
+// detected several times, but only the first endsBelow counts. Later values are too high, because they derive from the
+// usual latency, which the queue has raised by then. With such a value, even a response that took several seconds could
+// count as the end of the queue.
 func (l *Limit) noteQueue(c Class, endsBelow, now time.Duration) {
 	if !l.SeesQueue(now) || l.queued.Load() != 1<<c {
 		l.queueEndsBelow = endsBelow
@@ -281,8 +282,8 @@ func (l *Limit) advance(now time.Duration) {
 }
 
 // hasRoom reports whether a client of this rank may have a permit. Clients that are already being served get a larger
-// window, so they seldom wait. When those clients send more requests, the latency rises and all processes admit fewer
-// new clients.
+// window, so they seldom wait. This does not overload the pool: if they send more requests, the latency rises, and all
+// processes respond by admitting fewer new clients.
 func (l *Limit) hasRoom(rank Rank, now time.Duration) bool {
 	l.advance(now)
 	window := l.window

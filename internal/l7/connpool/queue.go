@@ -13,16 +13,16 @@ import (
 // orders these waiters, and wakes each waiter on its own event loop.
 
 // Queue holds the waiters for one pool, or the waiters that need one particular address. Waiters are ordered by Rank,
-// and within a rank by fair queueing (see fairshare.Queue). The order spans all threads and all pools that use the
-// address, except for the head start that OtherThreadDelay gives. So while each client has one request, the order is
-// first come, first served. No operation's time depends on the number of entries.
+// and within a rank by fair queueing (see fairshare.Queue). If each client has just one request waiting, that amounts
+// to first come, first served. The order spans all threads and all pools that use the address, except for the head
+// start that OtherThreadDelay gives. Every operation takes the same time however many entries there are.
 //
 // Once it is clear that not all waiters can be served, the newest waiters go first. If the oldest still went first,
 // every request would wait until its client is about to leave (Maurer, "Fail at Scale", ACM Queue 2015).
 //
-// When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. No wake-up is
-// lost, because a waiter adds its entry before checking for room a last time, and a releaser makes room before counting
-// the entries.
+// When a connection or request ends, Wake wakes the first entry, whose thread then tries to connect. A waiter first
+// adds its entry, and then checks for room once more. A request that ends first makes room, and then looks for entries.
+// So at least one of the two notices the other, and no wake-up is lost.
 type Queue struct {
 	Count       atomic.Int64 // number of entries, including woken ones
 	mu          sync.Mutex   // guards the fields below, and the links of entries
@@ -342,9 +342,10 @@ func (d *wakeList) RunLater() {
 	}
 }
 
-// putBack moves an entry back into its subqueue after the entry found no room. With HTTP/2, another thread may have a
-// connection with room for a stream, so the next subqueue is tried. With HTTP/1, all threads share the room. Any room
-// that exists now must therefore have just appeared, so another attempt follows in the next loop iteration.
+// putBack moves a woken entry back into its subqueue after the entry found no room. With HTTP/2, another thread may
+// have a connection with room for a stream, so the next subqueue is tried. With HTTP/1, all threads share the same
+// connections, so another thread would not have done better. If there is room now, it has only just appeared, and
+// another attempt follows in the next loop iteration.
 func (d *wakeList) putBack(p *QueueEntry) {
 	q, b := d.queue, p.Backend
 	q.mu.Lock()

@@ -134,8 +134,8 @@ func errorBanned() *l7.Error {
 type banRule struct {
 	*config.BanRule
 	counts *quota.Counts
-	// allowed lists the clients whose responses are not counted. Counting them could get the other addresses in their
-	// IPv6 network banned.
+	// allowed lists the clients whose responses are not counted. An IPv6 ban covers a whole network, so counting an
+	// allowed client could get its neighbours in that network banned.
 	allowed netlist.List
 }
 

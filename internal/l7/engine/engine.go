@@ -69,10 +69,11 @@ type Engine struct {
 	state        state.State
 	endpoints    map[endpointKey]*Endpoint
 	peerBackends []*Backend
-	// lingering holds the names of the pools in which a removed backend still had requests, and so keeps its entry in
-	// Loads.
+	// lingering holds the names of the pools with a removed backend that was still serving requests. Such a backend
+	// keeps its entry in Loads.
 	lingering map[string]bool
-	// listedEndpoints is the number of leading entries in EndpointList that belong to pools. The rest are unlisted.
+	// listedEndpoints is the number of leading entries in EndpointList that come from the configuration. The rest
+	// belong to backends that filters picked by address; see upstream_unlisted.go.
 	listedEndpoints int
 	listings        uint32 // counts the calls to retireEndpoints
 	Loads           map[lb.BackendID]*load
@@ -269,8 +270,8 @@ func (en *Engine) SetState(s state.State) {
 // switchView rebuilds the view after en.state has changed. The caller holds mu.
 func (en *Engine) switchView() { en.replaceView(false) }
 
-// replaceView builds and publishes a new view. sameState says that the state has not changed since the previous view,
-// apart from backend health in the pools listed in except. That list must be sorted.
+// replaceView builds and publishes a new view. Set sameState if the state is the same as for the previous view. Backend
+// health may still differ in the pools listed in except, which must be sorted.
 func (en *Engine) replaceView(sameState bool, except ...string) {
 	if en.Snapshot == nil {
 		return
@@ -306,7 +307,7 @@ func (en *Engine) Run(ctx context.Context, tasks ...func(context.Context)) error
 	for i, t := range en.Threads {
 		running.Go(func() {
 			errs[i] = t.Loop.Run(ctx)
-			cancel() // if the process kept running, this loop's connections would hang
+			cancel() // stop all loops, because nothing serves the failed loop's connections any more
 		})
 	}
 

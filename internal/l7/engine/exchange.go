@@ -54,9 +54,9 @@ type Downstream interface {
 	// ServedBefore reports whether this client connection has carried a response.
 	ServedBefore() bool
 
-	// CountAsReset counts the request against the client's limit of stream resets. It is called when a client-supplied
-	// deadline shorter than h2.Hasty expires. No client expects a response that soon, so such a deadline amounts to a
-	// reset.
+	// CountAsReset counts the request against the client's limit of stream resets. It is called when the client has set
+	// a deadline shorter than h2.Hasty, and that deadline expires. No client expects a response so soon, so setting
+	// such a deadline is just another way to reset the stream.
 	CountAsReset()
 	// Abort ends an incomplete response so that the client notices: HTTP/2 resets the
 	// stream, HTTP/1 closes the connection.
@@ -165,8 +165,8 @@ type Exchange struct {
 	// Bind is the listener's bind address, taken from the last configuration in which that address matched the
 	// connection's address. Bind is nil for a request without a client connection.
 	Bind *netip.AddrPort
-	// Parsed holds the raw head, provided that the HTTP/1 parser has validated the head and the request's strings point
-	// into it.
+	// Parsed holds the raw request head. It is set only if the HTTP/1 parser has validated the head, and the request's
+	// strings point into these bytes.
 	Parsed          []byte
 	RequestComplete bool // the last byte of the request has arrived
 	requestHeadSent bool // the current attempt has sent the head, so body pieces go straight to the backend
@@ -203,7 +203,7 @@ type Exchange struct {
 	timesPhases bool // this request is in the sample whose phases are timed
 	needsBody   bool // the current Request phase has returned private.ErrNeedBody
 	turnaround  int  // only filters before this index run their response phases
-	// step identifies the stage that is running or has taken over the exchange, as an index into the current phase's
+	// step identifies the stage that is running or has taken over the exchange. It is an index into the current phase's
 	// filter list.
 	step               int
 	currentFilter      int    // index of the filter whose Request or Response phase runs

@@ -99,8 +99,8 @@ func (x *Exchange) fallBackTo(p *Pool) {
 }
 
 // keepsAffinity reports whether the attempt should still go to the backend that a session or an affinity prefers. It
-// returns true until this request has failed at that backend. A failure on a reused connection does not count yet: the
-// request is first repeated on a new connection to the same backend.
+// returns true until this request has failed at that backend. If the failure was on a reused connection, the backend
+// gets a second chance: the request is first repeated there on a new connection.
 func (x *Exchange) keepsAffinity() bool {
 	return x.history.retries == 0 || x.history.retries == 1 && x.history.needsNewConnection
 }
@@ -233,7 +233,8 @@ func (x *Exchange) enqueue(b *Backend) {
 		return
 	}
 	x.setTimer(waitQueue, left)
-	// Keep the backend fixed if a phase off the loop may read Session.Backend.
+	// A phase that runs off the loop may read Session.Backend. In that case the queue must not switch to another
+	// backend.
 	x.Thread.Enqueue(x, stock.Of(&x.Session).ShareOwner(), &x.QueueEntry, b, x.load.isFree && !x.chain.blockingIn)
 }
 

@@ -19,8 +19,8 @@ import (
 // heldBody holds body bytes exactly as the client sent them. They stay unfiltered until all Request phases have run,
 // because any of those phases may call SkipBody. A nil *heldBody means that no filter has waited for the body.
 type heldBody struct {
-	// owner is the client whose memory share these bytes count against. It is stored here because a usage scan cannot
-	// read the session while a phase runs off the loop.
+	// owner is the client whose memory share these bytes count against. The scan that adds up memory usage needs this
+	// copy, because it must not read the session while a phase runs off the loop.
 	owner fairshare.Client
 
 	data     []byte // borrowed from the loop's buffer pool
@@ -38,9 +38,11 @@ func (b *heldBody) Add(l *loop.Loop, p []byte, end bool, trailers l7.Header) {
 	b.data, b.end, b.trailers = l.Append(b.data, p), end, trailers
 }
 
-// hasEnough reports whether enough has arrived for a filter that reads n bytes. length is the declared body length, or -1 if
-// it is unknown. An unknown length requires n+1 bytes or the end of the body, because the filter must be told whether
-// its n bytes are the whole body.
+// hasEnough reports whether enough of the body has arrived for a filter that reads n bytes. length is the declared body
+// length, or -1 if it is unknown.
+//
+// The filter must be told whether its n bytes are the whole body. So if the length is unknown, hasEnough waits for one
+// more byte or for the end of the body.
 func (b *heldBody) hasEnough(n, length int64) bool {
 	if b == nil {
 		return n <= 0
@@ -93,7 +95,8 @@ func (x *Exchange) awaitBody(f *Filter, k int) bool {
 		return !x.afterRequestPhase(x.currentFilter, nil, errorBodyTooLarge())
 	}
 	if onlyBuffers := f.Request == nil && f.Subrequest == nil && f.Stage == nil; x.body.hasEnough(x.readBody(f), req.Length) ||
-		// A filter that only buffers checks nothing, so a client gains nothing by pretending to use gRPC.
+		// A filter that only buffers makes no security decision. So it may skip any request that looks like gRPC, even
+		// for a plain HTTP/2 pool: a client gains nothing by pretending.
 		onlyBuffers && x.isCallTo(config.HTTP2, config.GRPC) {
 		return false
 	}
@@ -117,9 +120,9 @@ func (x *Exchange) readBody(f *Filter) int64 {
 	return f.ReadBody
 }
 
-// isCallTo reports whether the request may be a gRPC stream to a pool that speaks one of the given protocols. The body of
-// such a stream cannot be awaited, because its client waits for responses and may never finish sending. As in
-// allowsSilence, the Content-Type alone is not trusted.
+// isCallTo reports whether the request may be a gRPC stream to a pool that speaks one of the given protocols. The proxy
+// must not wait for the body of such a stream, because the client waits for responses and may never finish sending. The
+// pool's protocol is checked because any client can forge the Content-Type.
 func (x *Exchange) isCallTo(protocols ...config.PoolProtocol) bool {
 	req, isOther := x.Session.Request, func(s Split) bool { return !slices.Contains(protocols, s.Pool.Config.Protocol) }
 	if req.Length >= 0 || req.Version < l7.HTTP20 || !grpc.IsNative(req) {

@@ -19,8 +19,7 @@ var (
 )
 
 // BeginDelay runs after a Request phase or a stage, and reports whether that step called Session.Delay. If so, the
-// exchange continues with the next filter after the delay, unless the delay was refused and the request has already
-// failed.
+// exchange waits and then continues with the next filter. If the delay is refused, the request fails instead.
 func (x *Exchange) BeginDelay() bool {
 	d := x.delay
 	if d == 0 {

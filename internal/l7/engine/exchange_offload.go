@@ -196,8 +196,9 @@ func (x *Exchange) offloadFail(i, k int) {
 	})
 }
 
-// offloadLog ignores MaxBlocking, because the Log phase may release something that the
-// Request phase acquired. The limit on requests bounds the number of Log phases.
+// offloadLog runs a Log phase off the loop. It ignores MaxBlocking and never skips the phase, because the phase may
+// have to release something that the Request phase acquired. The number of Log phases is still bounded, by the limit on
+// requests.
 func (x *Exchange) offloadLog(f *Filter, k int) {
 	owner := stock.Of(&x.Session).ShareOwner()
 	running := cmp.Or(f.blocking, &x.Thread.Engine.Blocking)

@@ -35,8 +35,9 @@ type attemptLoad struct {
 // errAbandoned ends an attempt whose client has left, or has reached its deadline.
 var errAbandoned = &l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort}
 
-// overdueConnect is how long a connection attempt must have been pending to count as failed when its client leaves.
-// Without this rule, clients that give up before connect_timeout would hide the fact that a backend is unreachable.
+// overdueConnect applies when a client leaves while the proxy is still connecting to the backend. If connecting has
+// already taken this long, it counts as a backend failure. Without this rule, an unreachable backend would go unnoticed
+// whenever clients give up before connect_timeout.
 const overdueConnect = 500 * time.Millisecond
 
 // endAttempt is called at the end of every attempt. It aborts the upstream if one is still attached, releases the
@@ -87,7 +88,7 @@ func (x *Exchange) endAttempt(e *l7.Error) {
 		}
 		x.observeFailure(balance.Abandoned, lb.UpstreamTimeout) // a failure only if the backend hangs
 	}
-	if e != errAbandoned { // most backends keep working after the client has left, so in that case the permit is left to expire
+	if e != errAbandoned { // most backends keep working on an abandoned request, so its permit is not released but left to expire
 		x.releasePermit()
 	} else if x.queueTime >= longQueueTime && !x.load.hasHead {
 		b.Pool.noteLoss(b, now)
@@ -146,7 +147,8 @@ func (x *Exchange) isBound() bool { return !x.load.isFree || x.history.hasSessio
 // observe passes the outcome of a request or a TCP connection to the counters, the balancer and the ejection logic.
 // reason is used only for failures.
 func (b *Backend) observe(t *Thread, o *balance.Outcome, reason lb.Reason) {
-	// An abandoned long poll looks like a hang. Only the comparison with the rest of the pool distinguishes them.
+	// A client that gives up on a long poll makes a healthy backend look hung. Only a comparison with the pool's other
+	// backends shows whether this backend really hangs.
 	isHung := b.Pool.monitor.IsHung(&b.Load.Stats, t.Loop.Now(), o) && b.Load.Stats.IsSuspended()
 	if o.Result == balance.Failed || o.Result == balance.Unreachable || isHung {
 		b.Load.Failures.Add(reason)
@@ -191,7 +193,8 @@ func (x *Exchange) noteRequestProgress() {
 	}
 }
 
-// beginWait tells the balancer that an unbound attempt waits for its backend.
+// beginWait tells the balancer that the attempt is waiting for its backend. This applies only to attempts that any
+// backend could have served; see isBound.
 func (x *Exchange) beginWait() {
 	if a := &x.load; !a.isWaiting && !x.isBound() && !x.bypassesQueue() {
 		a.ticket, a.isWaiting = x.Backend.Load.Stats.Begin(x.Thread.Loop.Now()), true

@@ -25,8 +25,8 @@ func (p *Pacer) charge(now time.Duration) {
 	p.paidAt = min(max(p.paidAt, now)+CancelCost, now+CancelBurst+maxPause)
 }
 
-// credit counts a backend response, which pays off the debt of one cancelled request. The credit keeps a busy
-// connection from being delayed, such as one that comes from another proxy.
+// credit counts a backend response, which pays off the debt of one cancelled request. A busy connection, such as one
+// from another proxy, is therefore not delayed as long as it completes as many requests as it cancels.
 func (p *Pacer) credit() { p.paidAt = max(0, p.paidAt-CancelCost) }
 
 // Pause returns how long a new request waits.

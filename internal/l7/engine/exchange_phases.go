@@ -281,7 +281,8 @@ func (x *Exchange) filtersRequestBody() bool {
 	return x.runsAny(x.chain.requestBody, x.skipRequestBody)
 }
 
-// changesLength reports whether one of these body phases runs and has not called KeepLength.
+// changesLength reports whether any of the given body phases may change the body's length. That is the case if a phase
+// runs and has not called KeepLength.
 func (x *Exchange) changesLength(phases []int, skip uint64, keep uint32) bool {
 	return x.runsAny(phases, skip|uint64(keep))
 }

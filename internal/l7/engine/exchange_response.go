@@ -75,7 +75,7 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	if len(res.Body) > HighWater && len(trailers) == 0 && x.maySendInPieces() {
 		x.Thread.Loop.Disarm(&x.Timer) // the connection has its own timeout for a client that does not read
 		x.wait = waitNothing
-		if x.Deadline > 0 && !x.pastDeadline() { // an error page may be reporting that very deadline
+		if x.Deadline > 0 && !x.pastDeadline() { // skip a deadline that has passed, because this body may be the error page that reports it
 			x.setTimer(waitNothing, x.Deadline-x.Thread.Loop.Now())
 		}
 		if x.requestPaused { // many clients read the response only after finishing their upload
@@ -97,10 +97,12 @@ func (x *Exchange) sendGeneratedBody(res *l7.Response) {
 	x.UpstreamTrailers(trailers)
 }
 
-// maySendInPieces reports whether the exchange may stay open until the client has read a generated body. It returns
-// false if an HTTP/1 request is incomplete or malformed, because waiting could deadlock. The connection starts
-// discarding input only when the exchange ends, and many clients do not read until they have finished their upload.
-// Such a connection closes after the response, so it buffers at most one copy of the body.
+// maySendInPieces reports whether the exchange may stay open until the client has read a generated body.
+//
+// It returns false if an HTTP/1 request is incomplete or malformed, because waiting could deadlock: many clients read
+// only after finishing their upload, but the proxy discards the rest of the upload only after the exchange has ended.
+// Sending the body at once is affordable in that case. The connection closes after the response, so it buffers at most
+// one copy.
 func (x *Exchange) maySendInPieces() bool {
 	return x.kind == KindClient && !x.chain.blockingOut && (x.RequestComplete || x.Session.Request.Version >= l7.HTTP20)
 }
@@ -240,7 +242,7 @@ func (x *Exchange) acceptsInterim(status int) bool {
 		return false
 	}
 	if status == 100 {
-		// On a retry, the client has already started to send the body.
+		// Do not send another 100 on a retry if the client has already started to send the body.
 		return req.Header.Has("expect") && (x.Session.Attempt <= 1 || x.BytesIn == 0)
 	}
 	l := x.Thread.ListenerOf(x.View.Snapshot, req.Listener)

@@ -153,8 +153,8 @@ func (x *Exchange) mayRetry(e *l7.Error) bool {
 const maxUnprocessed = 8
 
 // retryIsFree reports whether a request that no backend processed may be retried without counting against
-// retry.attempts or the retry budget. The retry is not free if it would probably fail again, that is, if the backend
-// refuses or closes new connections and no other backend is left to try.
+// retry.attempts or the retry budget. A retry that will probably fail again is not free. That is the case if the
+// backend refuses or closes new connections, and no other backend is left to try.
 func (x *Exchange) retryIsFree(e *l7.Error) bool {
 	if x.history.unprocessed >= maxUnprocessed || x.Thread.Loop.Now()-x.dispatchedAt >= x.Timeout.Request {
 		return false
@@ -181,8 +181,8 @@ func (x *Exchange) retriesAfter(e *l7.Error) bool {
 	case l7.FailedRefused, l7.FailedGoaway:
 		return on.refused
 	case l7.FailedNoResponse:
-		// If an idle connection closes just as a request is sent, the backend was probably closing the connection
-		// anyway. But if a new connection is reset, a retry helps only at another backend.
+		// A reused connection that breaks was probably just being closed as idle, so the same backend is worth another
+		// try. But if a new connection is reset, a retry helps only at another backend.
 		return on.reset && (!e.Sent || x.isIdempotent() && (x.connectionReused || !x.interimSent && x.hasUntriedBackend()))
 	case l7.FailedTimeout:
 		return on.timeout && x.mayRetryTimeout()
@@ -220,8 +220,9 @@ func (x *Exchange) retryStatus(res *l7.Response, end bool) bool {
 	return true
 }
 
-// expectsFailure reports whether the attempt is a read-only request sent as a trial to a failing backend. The client
-// should not suffer for the trial, so an error status or a late response causes a retry.
+// expectsFailure reports whether the attempt is a read-only request that was sent to a failing backend as a trial, to
+// test whether the backend has recovered. The client should not suffer for this test, so an error status or a late
+// response causes a retry.
 func (x *Exchange) expectsFailure() bool {
 	return x.load.isTrial && x.Backend.Load.Stats.IsSuspended() && x.onlyReads()
 }

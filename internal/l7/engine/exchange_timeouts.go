@@ -159,7 +159,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 
 func (x *Exchange) queueTimedOut() {
 	if x.QueueEntry.awaitsRestart() {
-		x.endAdmissionWait("timeout") // make a last attempt, so that the client gets the outage's real error
+		x.endAdmissionWait("timeout") // make one last attempt, so that the client gets the real connection error
 		return
 	}
 	e := errorOverloaded(x.QueueEntry.pool)
@@ -192,7 +192,8 @@ const shortDeadline = time.Second
 const partitionGrace = time.Minute
 
 // ExcusesSilence reports whether clients with overdue requests get more time. It returns true during the first minute
-// of a network partition, because the clients' packets may be arriving at a node that cannot forward them.
+// of a network partition. A client may then only seem silent, because its packets arrive at another node that cannot
+// forward them here.
 func (t *Thread) ExcusesSilence() bool { return int64(t.Loop.Now()) < t.Engine.graceUntil.Load() }
 
 // requestBodyTimedOut responds with 408, unless the proxy itself has paused the client.
@@ -227,8 +228,8 @@ const streamSilence = 10 * time.Minute
 const eventStream = "text/event-stream"
 
 // isStream reports whether the response should be treated as a stream. Any response of unknown length may be a stream,
-// because AI model servers also stream JSON and plain text. For a cache fetch only an event stream counts, because
-// other requests may be waiting for the fetch.
+// because AI model servers also stream JSON and plain text. The rule is stricter for a cache fetch, which other
+// requests may be waiting for: there, only an event stream counts.
 func (x *Exchange) isStream() bool {
 	res := x.Session.Response
 	if res == nil || res.Length >= 0 {

@@ -17,8 +17,8 @@ import (
 // the receiver stops reading. So each window is sized to what the receiver consumes in a round trip, like TCP's receive
 // buffer (Fisk and Feng, "Dynamic Right-Sizing in TCP").
 const (
-	// windowFactor leaves the sender room to double its rate twice, because a window update needs a round trip to take
-	// effect.
+	// windowFactor is the size of a window, as a multiple of the bytes consumed per round trip. A window update needs a
+	// round trip to take effect, so the factor leaves the sender room to double its rate twice.
 	windowFactor = 4
 	// The default window is large enough for bodies smaller than minTunedBody, and for peers closer than minTunedRTT.
 	minTunedBody = 32 << 10
@@ -122,8 +122,8 @@ func (x *Exchange) followUpload() {
 }
 
 // unsentReservedFor is how long memory stays reserved for response bytes that are still buffered when the exchange
-// ends. The time is fixed because no downstream reports when those bytes have been sent. Without the reservation, each
-// request from a slow client could leave a whole window unaccounted for.
+// ends. The time is fixed because no downstream reports when those bytes have been sent. If the reservation ended with
+// the exchange, each request from a slow client could leave a whole window of bytes in memory that no limit counts.
 const unsentReservedFor = 5 * time.Minute
 
 func (x *Exchange) releaseWindows() {

@@ -40,8 +40,8 @@ type Chain struct {
 	changesIn, changesOut   bool // a phase may change the head of the request or response
 	checksAuthorization     bool // see l7.Filter
 
-	// guarded lists the header names that are in a filter's Identity but that clients normally send themselves. The
-	// names are in lower case. See guards.
+	// guarded lists, in lower case, the header fields that a filter declares in its Identity although clients also send
+	// them, such as authorization. See guards.
 	guarded []string
 
 	variants *variants // nil if no filter has a condition
@@ -93,8 +93,8 @@ func addIf(list []int, i int, has bool) []int {
 }
 
 // filterKey identifies a filter across configurations. When the configuration changes, a filter with the same key is
-// kept along with its state. Otherwise a rate limit, for example, would start afresh with each change and allow every
-// client another burst.
+// kept along with its state. For example, if a rate limit were rebuilt instead, each change would reset its counters
+// and allow every client another burst.
 type filterKey struct {
 	// match is the listener's name, or the route's match as JSON. The route's name is not used, because a default name
 	// changes when lines are added above the route.

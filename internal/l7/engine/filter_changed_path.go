@@ -10,9 +10,9 @@ import (
 )
 
 // checkPath runs after a filter phase, and sets *err if the phase has changed r's path to an unsafe one. Filters build
-// paths from client input: for example, replacing the prefix "/b" with "/public/" turns "/b../x" into "/public/../x". A
-// single check after the last filter would not be enough, because another filter, or normalize, may have resolved the
-// dots by then.
+// paths from client input: for example, replacing the prefix "/b" with "/public/" turns "/b../x" into "/public/../x".
+// The check must follow every phase. A later filter, or normalize, could resolve that path to "/x", in which a final
+// check would find nothing wrong.
 func checkPath(r *l7.Request, targetBefore string, err *error) {
 	if r.Target == targetBefore || *err != nil {
 		return

@@ -181,7 +181,7 @@ func (c *ClientH1) SendHead(req *l7.Request, end bool) {
 	res := c.res
 	res.method, res.upgradeRequested, res.requestSent = req.Method, req.Upgrade != "", end
 	out := h1.EncodeOptions{Length: -1, Upgrade: req.Upgrade, Parsed: c.exchange.CheckedRequest()}
-	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat send Keep-Alive only in response to this
+	out.KeepAlive = c.requestCount == 1 // Apache and Tomcat announce their Keep-Alive limits only if the request asks for keep-alive
 	switch {
 	case end:
 		if httpmsg.NeedsContentLength(req.Method) {
@@ -348,7 +348,7 @@ func (c *ClientH1) finishHead(rest []byte) []byte {
 	res := c.res
 	r := &res.parser
 	if r.Interim() {
-		// Flow control does not apply to interim responses.
+		// Bound the total size of interim responses, because flow control does not apply to them.
 		res.interimBytes += len(res.head)
 		if res.interimBytes > maxInterimBytes {
 			c.fail(httpmsg.ResponseError(errInterim))

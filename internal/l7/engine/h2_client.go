@@ -53,16 +53,17 @@ type clientH2 struct {
 	readByPeer uint64
 }
 
-// clientWindow is the receive window of the connection. As in Go's transport, it is too large ever to limit anything,
-// so that a client that does not read cannot stop the other streams. Each stream is limited by its own window.
+// clientWindow is the receive window of the whole connection. As in Go's transport, it is so large that it never fills,
+// and only the streams' own windows limit the backend. A client that stops reading therefore blocks only its own
+// stream.
 const clientWindow = 1 << 30
 
 // maxPendingH2 is how many requests may wait for a new connection.
 const maxPendingH2 = 100
 
-// maxSharedStreams is how many requests share a connection as long as another connection may be opened. The limit
-// exists because during an upgrade all clients that share a connection are handed over together, and the more clients
-// there are, the longer each one pauses.
+// maxSharedStreams is how many requests share a connection before the proxy opens another, if limits allow one. It
+// keeps the pauses during a binary upgrade short. All clients that share a backend connection are handed to the new
+// process together, and the more there are, the longer each one pauses.
 const maxSharedStreams = 100
 
 // groupH2 holds one thread's connections to one backend.
@@ -74,8 +75,8 @@ type groupH2 struct {
 // connectH2 is Thread.connect for HTTP/2 backends.
 func (t *Thread) connectH2(x *Exchange, b *Backend) (Upstream, bool, *l7.Error) {
 	find := t.connectionH2
-	// Peer calls are exempt from the size check: other nodes accept long heads, and a new handshake would delay each
-	// larger message.
+	// Messages to other nodes may share a connection however long their heads are. Nodes accept long heads, and a
+	// dedicated connection would cost each such message a handshake.
 	if x.history.isolated || !b.Endpoint.mayShareH2(x.Session.Request.Header) ||
 		httpmsg.HeadWeight(x.Session.Request) > b.Endpoint.longestAccepted.maxShared() && x.kind != KindPeerCall {
 		find = t.dialSoloH2
@@ -407,8 +408,8 @@ func (c *clientH2) setTimer() {
 // errPingTimeout ends a connection whose backend does not respond to a PING.
 var errPingTimeout = errors.New("backend does not respond to PING")
 
-// Expired implements loop.Expirer. It closes a connection that was not established in time, because all new requests
-// would wait for that connection. On an established connection, Expired enforces the timeouts.
+// Expired implements loop.Expirer. It closes a connection that was not established in time, so that new requests do not
+// keep queueing for it. On an established connection, Expired enforces the timeouts.
 func (c *clientH2) Expired(*loop.Timer) {
 	if !c.settingsReceived {
 		c.failConnect(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
@@ -441,9 +442,9 @@ func (c *clientH2) checkAlive(now time.Duration) bool {
 	return true
 }
 
-// probe sends a PING when a request ends without a response and nothing has arrived since the request was sent at
-// sentAt. The PING detects a connection that a firewall has dropped. checkAlive only checks while a stream is open, so
-// it can miss such a connection if deadlines are short.
+// probe sends a PING to detect a connection that a firewall has dropped. It is called when a request ends without a
+// response, and acts only if nothing has arrived since the request was sent at sentAt. checkAlive alone is not enough,
+// because it checks only while a stream is open, and a stream with a short deadline may end before the check.
 func (c *clientH2) probe(sentAt time.Duration) {
 	if now := c.thread.Loop.Now(); !c.closed && c.lastReceived <= sentAt && now-c.lastReceived >= minProbeSilence && !c.awaitsPong() {
 		c.ping(now)

@@ -244,8 +244,8 @@ func (c *clientH2) removePending(r *RequestH2) {
 	if i := slices.Index(c.pending, pendingH2{r, r.serial}); i >= 0 {
 		c.pending = slices.Delete(c.pending, i, i+1)
 	}
-	// If the backend is another node, keep connecting. Requests to a node give up very soon, so a slow handshake would
-	// never finish if it were aborted together with the requests.
+	// If the backend is another node, keep connecting even though no request is left. Requests to a node time out very
+	// soon. If each timeout aborted the handshake, a slow handshake would never finish.
 	if len(c.pending) == 0 && c.endpoint.Key.node == "" {
 		c.close()
 	}

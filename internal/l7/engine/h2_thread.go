@@ -33,8 +33,8 @@ type TimeoutsH2 struct {
 	GoawayDelay time.Duration
 	// EndDelay is the longest that the end of a response is held back during a drain.
 	EndDelay time.Duration
-	// Priority is how long an HTTP/2 or HTTP/3 stream may be held back by its priority before getting an equal share.
-	// The time is limited because backends abort a response that makes hardly any progress.
+	// Priority is how long an HTTP/2 or HTTP/3 stream may be held back in favour of streams with a higher priority.
+	// After that it gets an equal share, because backends abort a response that makes hardly any progress.
 	Priority time.Duration
 	// PingAfter is how long a backend may be silent before it gets a PING, and also how much time the backend then has
 	// to reply.

@@ -13,9 +13,11 @@ import (
 )
 
 // An exchange is handed to another process in three steps, all in one loop iteration: Export reads the exchange's
-// state, BackendConn.Export detaches the backend connection, and Leave ends the exchange in this process. The caller
-// completes each step for the whole group before starting the next. Only the last step frees backend permits, so no
-// waiting request can start on a connection that is about to move.
+// state, BackendConn.Export detaches the backend connection, and Leave ends the exchange in this process.
+//
+// Exchanges that share a connection move as a group, and the caller completes each step for the whole group before
+// starting the next. Backend permits are freed only in the last step, when all connections are already detached. So a
+// request that was waiting for a permit cannot start on a connection that is about to move.
 
 // BackendConn is a connection to a backend that carries exchanges.
 type BackendConn interface {
@@ -66,9 +68,9 @@ func (x *Exchange) Obstacle(listener string) (handover.Obstacle, BackendConn) {
 	return handover.Busy, nil
 }
 
-// fitsConfiguration reports whether a receiving process with the current configuration would have the route and the
-// filters that the exchange needs. A receiver that lacks them would reject the whole group. The group would then stay
-// in this process even after this request has ended.
+// fitsConfiguration reports whether the current configuration still has the route and the filters that the exchange
+// needs. If not, the handover must wait for this request to end. An attempt now would make the receiving process reject
+// the whole group of connections, and a rejected group stays in this process for good.
 func (x *Exchange) fitsConfiguration(listener string) bool {
 	v := x.Thread.Engine.View.Load()
 	if v.Snapshot == x.View.Snapshot && listener == x.Session.Request.Listener {

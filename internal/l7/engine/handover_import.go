@@ -103,8 +103,8 @@ func (t *Thread) ImportExchange(d Downstream, req *l7.Request, s *handover.Excha
 	}
 	x.setRoute(p.route)
 	x.useChain(p.chain)
-	// Assume that every conditional filter was skipped, so that a retry does not trust a field that no filter has
-	// verified.
+	// Assume that every conditional filter was skipped. A retry then removes the header fields that such a filter
+	// verifies, rather than passing them on unverified.
 	x.skipped = math.MaxUint64
 	x.SetPool(p.pool)
 	x.setBackend(p.Backend)

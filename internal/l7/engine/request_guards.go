@@ -6,9 +6,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// guards lists header fields, such as Authorization, that some backends trust because a filter sets them. Clients
-// legitimately send the same fields to other backends. So the fields cannot be removed before routing, and are removed
-// depending on where the request goes.
+// guards lists header fields that some backends trust because a filter sets them, such as Authorization. Such a backend
+// must not get a value that the client supplied. But other backends need the client's value, so the fields cannot be
+// removed before routing. They are removed once the request's destination is known.
 type guards struct {
 	byAddress map[string][]string // maps a backend address, in any pool, to the fields that the backend trusts
 	byPool    map[string][]string // maps a pool name to the fields trusted by any backend in that pool or its fallbacks

@@ -34,8 +34,8 @@ type Split struct {
 	weight int
 }
 
-// selectPool picks the pool for a request by weight. If neither a pool nor its fallback has a healthy backend, the
-// other pools in the split get its requests. It returns nil if all weights are 0.
+// selectPool picks the pool for a request by weight, or returns nil if all weights are 0. A pool is skipped if neither
+// it nor its fallback has a healthy backend. The route's other pools then get its requests.
 func (v *View) selectPool(r *Route, random uint64) *Pool {
 	if len(r.Splits) == 1 {
 		return r.Splits[0].Pool

@@ -225,8 +225,8 @@ func HasFilter(s *Snapshot, role config.Role) bool {
 	return slices.ContainsFunc(s.Routes, func(r *Route) bool { return r.rule.Role.Has(role) })
 }
 
-// newCleaner returns a Cleaner that removes a field from client requests if a filter on any listener or route sets that
-// field.
+// newCleaner returns a Cleaner for client requests. If any filter on any listener or route sets a header field, the
+// Cleaner removes the client's own value of that field.
 func newCleaner(s *Snapshot) clientip.Cleaner {
 	c := clientip.Cleaner{Proxies: s.trusted}
 	reserve := func(filters []Filter) {

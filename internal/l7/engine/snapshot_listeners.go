@@ -157,9 +157,10 @@ func (b *filterBuilder) join(listener, r *Route) error {
 	return nil
 }
 
-// mayUseChanged reports whether a request may use l although l's bind address has changed since the connection was
-// accepted. The address can act as access control. For example, a reload may move a listener to a private address and
-// remove its authentication filters, and old connections from outside must not benefit from that.
+// mayUseChanged reports whether a request may use the listener l although l's bind address has changed since the
+// connection was accepted. The check is needed because an address can act as access control. For example, a reload may
+// move a listener to a private address and remove its authentication filters. Connections that are still open from
+// outside must not get in without authentication.
 func (x *Exchange) mayUseChanged(l *Listener) bool {
 	return !x.Bind.IsValid() || l.Covers(*x.Bind) || l.Config.ProxyProtocol == nil && l.Covers(x.Session.Request.Local) ||
 		slices.ContainsFunc(x.View.formerBinds, func(old *config.Listener) bool {
@@ -173,8 +174,8 @@ func (l *Listener) Covers(a netip.AddrPort) bool {
 	return bind == a || bind.Port() == a.Port() && bind.Addr().IsUnspecified() && (bind.Addr().Is6() || a.Addr().Is4())
 }
 
-// formerBinds returns the listeners of the snapshot before that have lost their addresses. It returns nil if anything
-// other than listener addresses and pools has changed.
+// formerBinds compares two snapshots, and returns the listeners in the older one that have lost their addresses. It
+// returns nil if anything other than listener addresses and pools has changed.
 func formerBinds(before, now *Snapshot) (lost []*config.Listener) {
 	for _, old := range before.Config.Listeners {
 		if l := now.Listeners[old.Name]; l == nil || l.Config.Bind != old.Bind {

@@ -6,9 +6,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// Between two HTTP/1 connections, the loop can splice tunnels and bodies with Content-Length. The
-// exchange counts such bytes, and then handles an empty piece of the body. So timeouts,
-// back-pressure and the end of a body have one implementation.
+// Between two HTTP/1 connections, the loop can splice tunnels and bodies with Content-Length, so that the bytes stay in
+// the kernel. After a splice, the exchange counts the bytes and then acts as if an empty piece of the body had arrived.
+// Spliced bodies thus use the ordinary code for timeouts, back-pressure and the end of a body.
 
 // spliceDownstream is a Downstream that can send pieces of a response without seeing them.
 type spliceDownstream interface {

@@ -97,8 +97,8 @@ func (x *Exchange) Call(phase string, f func() error) *l7.Error {
 	return nil
 }
 
-// EditUpstreamRequest runs the Upstream phases of the filters whose index is less than the argument before. Those
-// phases must not be Blocking.
+// EditUpstreamRequest runs the Upstream phases of the filters at indices 0 to before-1. Those phases must not be
+// Blocking.
 func (x *Exchange) EditUpstreamRequest(before int) *l7.Error {
 	for _, i := range x.chain.upstream {
 		if i >= before {

@@ -145,7 +145,8 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 	if c := x.takeBound(b); c != nil {
 		return c, true, nil
 	}
-	// The backend may close a reused connection halfway through the authentication.
+	// A request with NTLM or Negotiate credentials needs a new connection, because the backend may close a reused one
+	// halfway through the authentication.
 	newConnection = newConnection || httpmsg.HasConnectionCredentials(x.Session.Request.Header)
 	for !newConnection {
 		c := e.takeIdle(t, &b.Pool.Config.Connections, e.scopeOf(x.Session.Request))
@@ -153,7 +154,7 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 			break
 		}
 		if (c.afterHEAD || !x.isIdempotent()) && c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
-			t.Counts.Stale.Add(1) // the connection was checked because this request could not be retried
+			t.Counts.Stale.Add(1) // only a request that cannot be retried checks its idle connection first
 			c.Close()
 			continue
 		}

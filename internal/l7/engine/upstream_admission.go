@@ -79,9 +79,9 @@ func (x *Exchange) admit(p *Pool) bool {
 	return false
 }
 
-// bypassesQueue reports whether the request bypasses an overloaded pool's queue, because the limit does not apply to
-// the request's class. The balancer ignores such a request. Otherwise the slower requests that are overtaken would be
-// mistaken for long polls.
+// bypassesQueue reports whether the request skips an overloaded pool's queue, because the limit does not apply to the
+// request's class. The balancer is not told about such a request. The balancer takes a request that many others
+// overtake for a long poll, and requests that skip the queue would make the slower ones look like that.
 func (x *Exchange) bypassesQueue() bool {
 	l := &x.Backend.Pool.limit
 	return l.IsOn() && !l.AppliesTo(x.admission.class)

@@ -16,8 +16,8 @@ import (
 // the meantime, because the operator is about to stop that backend. So the flag load.drained applies to all requests,
 // whatever their view.
 //
-// A request increments load.Active before reading the flag. So once SetState has returned and load.Active is 0, the
-// backend gets no further requests.
+// A request first increments load.Active and then reads the flag, so it either shows up in the count or sees the drain.
+// Once SetState has returned and load.Active is 0, the backend therefore gets no further requests.
 
 // markDrained updates load.drained for all pools that are not in except. Call it before the new view is stored, because
 // that view may select a backend that was drained until now. The caller holds mu.
@@ -61,7 +61,7 @@ func (x *Exchange) pickUndrained() *Backend {
 	return nil
 }
 
-// useState switches the request to the health state and operator overrides of the view current. Nothing changes if the
+// useState switches the request to the health state and operator overrides in the given view. It does nothing if the
 // configuration has changed since the request began.
 func (x *Exchange) useState(current *View) {
 	if current != x.View && current.Snapshot == x.View.Snapshot {

@@ -16,7 +16,8 @@ import (
 // those ejections into the view, so that backups, fallbacks and splits take them into account.
 
 // ejectsForAll reports whether an ejection also moves sessions and hash keys to other backends. An operator asks for
-// that with max_ejected: 100%. It is off by default, because any client can cause failures.
+// that with max_ejected: 100%. It is off by default, because one client could otherwise move other users' sessions by
+// sending requests that fail.
 func ejectsForAll(c *config.Pool) bool { return c.Outlier.MaxEjected >= 1 }
 
 // monitorPolicy translates the settings of a pool for its monitor.

@@ -73,8 +73,9 @@ type Endpoint struct {
 	// field.
 	listing uint32
 
-	// Idle counts the permits held by the threads' idle stacks. That equals the number of idle connections, except
-	// while isRoomy lets threads keep spare permits.
+	// Idle enforces the limit on idle connections: a thread takes one permit from it for each connection that it keeps
+	// idle. The count can exceed the number of idle connections, because threads keep spare permits while isRoomy is
+	// true.
 	Idle connpool.IdleCount
 }
 
@@ -160,8 +161,8 @@ func (e *Endpoint) isRoomy(limits *config.PoolLimits) bool {
 		e.Open.Load()-e.LongLived.Load() <= int64(min(limits.Idle, limits.PerBackend)/2)
 }
 
-// yieldsPermit reports whether a connection must be closed rather than kept idle, to free its permit for other
-// processes. Those processes can neither use an idle connection of this process nor close it.
+// yieldsPermit reports whether a connection must be closed rather than kept idle, because other processes need room
+// under the node-wide connection limit. An idle connection here would block them: they can neither use it nor close it.
 func (e *Endpoint) yieldsPermit(t *Thread, limits *config.PoolLimits) bool {
 	count := e.permits.Load()
 	if count == nil {
@@ -196,7 +197,7 @@ func (e *Endpoint) evict(t *Thread) bool {
 func (e *Endpoint) takeIdle(t *Thread, limits *config.PoolLimits, scope connectionScope) *ClientH1 {
 	own, now := &e.IdleByThread[t.Index], t.Loop.Now()
 	usable := func(c *ClientH1) bool { return c.isUsable(scope, now) }
-	roomy := e.isRoomy(limits) // near the limits, keeping a spare permit would wake a waiter for which there is no connection
+	roomy := e.isRoomy(limits) // near the limits the idle count must be exact, or a waiter is woken for a connection that does not exist
 	if c := own.Take(&e.Idle, roomy && limits.MinIdle == 0, usable); c != nil {
 		c.unwatch()
 		return c

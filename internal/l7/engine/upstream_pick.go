@@ -53,8 +53,8 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	b, isTrial, isPassed := c.Backends[i], false, false
 	switch {
 	case b.isAvoided():
-		// When an avoidance period ends, one connection tests the backend. If probe cannot open one, this request is
-		// the test.
+		// A backend that failed to connect is avoided for a while, and then tested with one connection. Normally probe
+		// opens that connection in the background. If it cannot, this request serves as the test.
 		isPassed = v.Candidates(p) == 1 || !b.Endpoint.Reachability.RetryDue(o.Now) || t.probe(b, client)
 	case hasKey && !ejectsForAll(p.Config): // a hash key stays on its backend even if other requests fail there
 	case !hasKey && !b.acceptsAtOnce():
@@ -170,9 +170,9 @@ func (x *Exchange) HashKey(c *config.HashKey) (uint64, bool) {
 	return balance.Hash(value), value != ""
 }
 
-// probe tries to connect to an avoided backend in the background, so that a backend that drops packets delays no
-// request. It returns false if the client itself has to try instead, because each connection to this backend is
-// specific to one client or host.
+// probe tests an avoided backend by connecting to it in the background. No request then has to wait for a backend that
+// drops packets. probe returns false if each connection to this backend is specific to one client or host. In that case
+// the client has to make the test itself.
 func (t *Thread) probe(b *Backend, client picker) bool {
 	if _, isRequest := client.(*Exchange); !isRequest || b.Endpoint.isScoped() {
 		return false
@@ -230,8 +230,8 @@ func (c *poolView) alternative(o balance.PickOptions, first int, hasKey bool) in
 			best, bestRank = i, r
 		}
 	}
-	// If the scan took the first ready backend, that backend would get the traffic of all the unusable ones before it.
-	// So one of the ready backends is chosen at random by weight.
+	// Choose among the ready backends at random, by weight. Taking the first one would be unfair: a backend that
+	// follows ten unusable ones in the list would get their traffic as well as its own.
 	least := math.Inf(1)
 	for k := range min(n, maxScanned) {
 		i := int((o.Key + uint64(k)) % uint64(n))

@@ -26,8 +26,8 @@ type Pool struct {
 	*poolState
 	// selected is poolView.Backends from the latest view that contains this pool. The pool's queue reads this list.
 	selected atomic.Pointer[[]*Backend]
-	// checkStatuses lists the statuses that the health check accepts. A real response with one of them proves to the
-	// check that the backend is serving.
+	// checkStatuses lists the statuses that the health check accepts. If a client's request gets one of these statuses,
+	// the health check takes that as proof that the backend is serving.
 	checkStatuses config.Statuses
 	secrets       [32]byte // digest of the TLS files
 
@@ -169,9 +169,9 @@ func NewPeerPool(c *config.Pool) *Pool {
 	return &Pool{Pool: l7.Pool{Name: c.Name}, Config: c, poolState: newPoolState()}
 }
 
-// AddPeerBackend adds another node to a pool from NewPeerPool. Connections to the node are kept as long as the backend
-// is passed to KeepPeerBackends. The connections are not kept if the node's name, its address or the digest of the TLS
-// secrets changes.
+// AddPeerBackend adds another node to a pool from NewPeerPool. Connections to the node stay open as long as the
+// returned backend is passed to KeepPeerBackends. They are replaced if the node's name, its address or the digest of
+// the TLS secrets changes.
 func (en *Engine) AddPeerBackend(pool *Pool, n state.CacheNode, secure *tls.Config, digest [32]byte) (*Backend, error) {
 	en.mu.Lock()
 	defer en.mu.Unlock()

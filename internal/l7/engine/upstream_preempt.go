@@ -8,10 +8,12 @@ import (
 	"time"
 )
 
-// A backend's queue uses fair queueing, but that helps only if running requests end. So preemption applies to a client
-// network that holds more than half of a full backend's permits. That network loses one permit for each waiter from a
-// network that holds fewer. A request whose own client has made no progress for preemptAfter is preempted straight
-// away. Any other request may be doing useful work, and is preempted only if the waiter is about to time out.
+// A backend's queue uses fair queueing, but that helps only if running requests end. So the proxy preempts (aborts)
+// requests of a client network that holds more than half of a full backend's permits. One request is aborted for each
+// waiter from a network that holds fewer permits.
+//
+// A request whose client has made no progress for preemptAfter is aborted straight away. Any other request may be doing
+// useful work, and is aborted only if the waiter is about to time out.
 const (
 	preemptInterval = 250 * time.Millisecond
 	preemptAfter    = time.Second // how long a waiter must have queued; capped at half of connections.wait

@@ -174,9 +174,11 @@ func (p *QueueEntry) yields(e *Endpoint) bool {
 	return precedes(&e.Queue) || slices.ContainsFunc(e.queuedPools(), func(s *poolState) bool { return precedes(&s.queue) })
 }
 
-// successor returns the pool whose backends serve p's waiters. That is normally the current pool with the same name,
-// because operators add backends precisely when requests are waiting. But successor returns p itself if the new pool
-// has another protocol or balances by hash. A waiting request cannot change its protocol, and has no hash key.
+// successor returns the pool whose backends serve p's waiters. Normally that is the pool with the same name in the
+// current configuration, so that waiting requests benefit from backends that an operator has just added.
+//
+// In two cases successor returns p itself. If the new pool has another protocol, a waiting request cannot switch to it.
+// And if the new pool balances by hash, a waiting request has no hash key for it.
 func (p *Pool) successor() *Pool {
 	if next := p.current.Load(); next.Config.Protocol == p.Config.Protocol && !next.Config.Hashes() {
 		return next
@@ -188,7 +190,8 @@ func (p *Pool) successor() *Pool {
 type anyBackend Pool
 
 // free yields the backends that can take a waiter, beginning at a position derived from start. It yields a failing
-// backend only if none is sound, because a failing backend always has room and would empty the queue with errors.
+// backend only if no backend is sound (see isSound). A failing backend always has room, so it would otherwise take all
+// the waiters and fail their requests.
 func (p *anyBackend) free(start uint64) iter.Seq[*Backend] {
 	return func(yield func(*Backend) bool) {
 		all := *(*Pool)(p).successor().selected.Load()
@@ -303,8 +306,8 @@ func (en *Engine) reselectQueued(v *View) {
 	}
 	en.onEachThread(func(t *Thread) {
 		t.eachQueued(func(p *QueueEntry) {
-			// Keep a waiter that the pool's successor can serve, because a new pick would use the waiter's old
-			// configuration.
+			// Leave a waiter in the queue if the pool's successor can serve it. Picking again would be worse, because
+			// the pick uses the configuration that the request began with.
 			old := p.pool
 			follows := p.isInPoolQueue() && old.successor() != old && len(*old.successor().selected.Load()) > 0
 			if p.backend != nil && excluded[p.backend.ID()] && !follows {
@@ -314,8 +317,9 @@ func (en *Engine) reselectQueued(v *View) {
 	})
 }
 
-// sweepQueues tests the backends that are due for a trial, using a probe or a waiting request. Otherwise only a new
-// request would discover that they have recovered.
+// sweepQueues tests the failing backends that are due for a trial, using a probe or a waiting request. Trials are
+// normally made by new requests. Without this sweep, waiters could not use a recovered backend until a new request
+// arrived.
 func (t *Thread) sweepQueues() {
 	if t.Engine.poolWaiters.Load() == 0 {
 		return

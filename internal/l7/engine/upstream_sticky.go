@@ -172,9 +172,9 @@ func (x *Exchange) sessionPool(r *Route) *Pool {
 	return newest
 }
 
-// setSessionCookie adds the session cookie to a backend's response, unless the client already has the cookie. To keep
-// caches from passing the cookie to other clients, a shareable response gets no cookie, and a response with the cookie
-// is marked private.
+// setSessionCookie adds the session cookie to a backend's response, unless the client already has the cookie. Caches
+// must not pass the cookie to other clients. So a response that caches may share gets no cookie, and any response that
+// does get one is marked private.
 func (x *Exchange) setSessionCookie(res *l7.Response) {
 	p, b := x.Pool(), x.Backend
 	if b == nil && x.Responder != nil {

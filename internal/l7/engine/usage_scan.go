@@ -13,10 +13,11 @@ import (
 )
 
 // When memory or a backend is full, the proxy has to find the client that uses the largest part. Keeping per-client
-// counts would cost every request a map update, although limits are seldom reached. So requests count nothing. Instead,
-// while a limit is reached, a goroutine runs a usage scan in which each thread lists its requests; see Gather. For
-// example, if one network holds 190 of a backend's 200 connections while others wait, upstream_preempt.go ends some of
-// that network's requests.
+// counts would cost every request a map update, although limits are seldom reached. So the proxy counts only while a
+// limit is reached: a goroutine then asks each thread to list its requests. This is called a usage scan; see Gather.
+//
+// For example, if a scan shows that one network holds 190 of a backend's 200 connections while others wait,
+// upstream_preempt.go ends some of that network's requests.
 
 // Gather calls f on each thread's loop, and concatenates the results. It returns nil if ctx ends first.
 func Gather[T any](ctx context.Context, threads []*Thread, f func(*Thread) []T) (all []T) {
@@ -70,8 +71,8 @@ func hasWaiters(en *Engine) bool {
 		slices.ContainsFunc(*en.EndpointList.Load(), func(e *Endpoint) bool { return e.Queue.Count.Load() > 0 })
 }
 
-// starvedWaiters returns the entries that have waited longer than a threshold. The threshold is the argument after, or
-// half of connections.wait if that is less.
+// starvedWaiters returns the queue entries that have waited longer than the given time. That time is capped at half of
+// connections.wait.
 func starvedWaiters(t *Thread, after time.Duration) (all []starvedWaiter) {
 	t.eachQueued(func(p *QueueEntry) {
 		waited, wait := p.waited(), p.pool.Config.Connections.Wait

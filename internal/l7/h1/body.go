@@ -7,7 +7,7 @@ type Body struct {
 	done      bool
 	remaining int64 // bytes left in the body, or in the current chunk
 	digits    int
-	waste     int64 // framing bytes in excess of what the data so far allows; see maxWaste
+	waste     int64 // framing bytes beyond each chunk's allowance; see maxWaste
 	limits    Limits
 
 	response bool // set by ResetResponse

@@ -19,7 +19,7 @@ type BodyState struct {
 	// For chunked bodies.
 	Step     string `json:"step,omitempty"`     // the next element, one of stepNames
 	Digits   int    `json:"digits,omitempty"`   // digits of the chunk size read so far
-	Waste    int64  `json:"waste,omitempty"`    // framing bytes in excess of what the data so far allows
+	Waste    int64  `json:"waste,omitempty"`    // framing bytes beyond each chunk's allowance; see maxWaste
 	Trailers []byte `json:"trailers,omitempty"` // the trailer section so far
 }
 

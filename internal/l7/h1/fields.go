@@ -78,8 +78,8 @@ func (s *headState) connection(list string) *Error {
 	return nil
 }
 
-// protected reports whether a field must be kept even if Connection nominates it for removal. That covers the fields
-// for routing, identity, caching and describing the content. Only an attacker nominates them, for example with
+// protected reports whether a field must be kept even if the Connection field lists it for removal. That covers the
+// fields for routing, identity, caching and describing the content. Only an attacker lists them, for example with
 // "Connection: X-Forwarded-For" to hide their address.
 func protected(name string) bool {
 	for _, p := range [...]string{"x-forwarded-", "content-", "x-real-ip", "forwarded", "host", "via",

@@ -110,7 +110,8 @@ type EncodeOptions struct {
 	Close     bool   // Connection: close
 	KeepAlive bool   // Connection: keep-alive, for an HTTP/1.0 client
 	Upgrade   string // Connection: upgrade, and Upgrade with this value
-	// Parsed is the head from which the fields were parsed, or nil. The encoder does not check names and values that
-	// point into it, so the caller must not have replaced a field with part of another.
+	// Parsed is the raw head from which the fields were parsed, or nil. The encoder trusts names and values that point
+	// into it, and does not check them again. So the caller must not have built a field from other parts of that head,
+	// for example by using a piece of a value as a name.
 	Parsed []byte
 }

@@ -253,7 +253,8 @@ func (r *Request) otherVersion(buf []byte, l *Limits, rest []byte) (event, *Erro
 }
 
 // versionError returns the error for a line without a valid version. If the target is invalid too, the client is using
-// another protocol, such as HTTP/2 with a wrong preface. It then gets no HTTP/1 response, which it would misread.
+// another protocol, such as HTTP/2 with a wrong preface. Such a client gets no response, because it would misread
+// HTTP/1.
 func (r *Request) versionError() *Error {
 	t := r.Target
 	switch {
@@ -413,9 +414,9 @@ func (r *Request) finish() *Error {
 	return nil
 }
 
-// finishHost requires that an authority in the target equals Host. Section 3.2.2 lets the target take precedence
-// instead. But real clients never send two different names, whereas attackers do so to bypass the filters of other
-// proxies.
+// finishHost rejects a request whose target names a different host from its Host field. Section 3.2.2 would let the
+// target take precedence instead. But real clients never send two different names, whereas attackers do so to bypass
+// the filters of other proxies.
 func (r *Request) finishHost() *Error {
 	s := &r.state
 	if !s.hasHost && r.Minor == 1 {

@@ -202,7 +202,7 @@ func (r *Response) finish(method string) *Error {
 	case r.Status < 200: // no body follows, whatever the fields contain
 		r.Length = -1
 		return nil
-	case r.Status == 204: // a body would be read as the next response
+	case r.Status == 204: // the status has no body; if the backend sends one anyway, it must not be read as the next response
 		r.Close = r.Close || s.codings > 0 || r.Length > 0
 		r.Length = -1
 		return nil

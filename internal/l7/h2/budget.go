@@ -29,8 +29,8 @@ func (b *Budget) Open(now Now) {
 	b.cancelsPaidAt = max(0, b.cancelsPaidAt-hastyCost/2)
 }
 
-// Hasty is the age below which a cancelled stream may be part of a flood. For older streams, the limit on concurrent
-// streams already bounds the rate.
+// Hasty is the age below which cancelling a stream counts towards a flood. Cancelling older streams is harmless,
+// because a peer that keeps each stream open this long is slowed down by the limit on concurrent streams.
 const Hasty = 25 * time.Millisecond
 
 // Each hasty cancellation costs hastyCost, and each opened stream refunds half of that. So a peer that cancels every

@@ -153,8 +153,8 @@ func (c *Conn) creditConn(n int64) {
 	}
 }
 
-// creditStream returns n bytes to a stream's window. An update can also resize the window: the first update enlarges
-// the window to Config.StreamWindow, and an update that returns fewer bytes than were consumed shrinks it.
+// creditStream returns n bytes to a stream's window. It can also resize the window, by announcing more or fewer bytes
+// than were consumed. For example, the first WINDOW_UPDATE enlarges the window to Config.StreamWindow.
 func (c *Conn) creditStream(s *Stream, n int64) {
 	s.recvCredit += n
 	step, extra := s.recvTarget/2, c.ExtraWindow(s)

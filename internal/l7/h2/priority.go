@@ -85,9 +85,10 @@ func (p Priority) Updated(signal Priority) Priority {
 	return p
 }
 
-// BesideExpired adjusts p for a connection on which an old download has lost its priority. That download now has the
-// default urgency, so it would overtake less urgent responses, even those that the client had ranked above the
-// download. To prevent that, a priority that is less urgent than the default is raised to the default.
+// BesideExpired adjusts p for a connection on which a long download's priority has expired. It raises any priority that
+// is less urgent than the default to the default. For example, suppose the client gave the download urgency 7 and an
+// image urgency 5. The expiry resets the download to the default of 3, so without this adjustment the download would
+// overtake the image.
 func (p Priority) BesideExpired() Priority {
 	if p.Urgency() > defaultUrgency {
 		return Priority{}
@@ -196,9 +197,9 @@ func (c *Conn) SetPriority(s *Stream, p Priority) {
 	}
 }
 
-// ExpirePriorities drops the priority of each stream that was opened before the given time and has more than
-// ShortOutput queued, even if a backend set that priority. Event streams queue little and delay no other streams, so
-// they keep their priority.
+// ExpirePriorities resets long downloads to the default priority, even if a backend set their priority. It applies to
+// each stream that was opened before the given time and has more than ShortOutput queued. Event streams queue little
+// and delay no other streams, so they keep their priority.
 func (c *Conn) ExpirePriorities(before Now) {
 	c.hasExpired = false
 	for _, s := range c.streams {

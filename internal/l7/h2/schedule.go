@@ -11,9 +11,11 @@ import "cmp"
 const maxOvertaken = 16 * frameSize
 
 // ShortOutput is the most that an event stream or a small response normally has queued, in bytes. A stream with so
-// little output is sent regardless of priority as soon as Conn.overtaken reaches half of maxOvertaken. Without this
-// rule, the stream would have to reach the head of the ring first, and would wait for maxOvertaken bytes to be sent for
-// each low-priority download ahead of it.
+// little output may jump the queue: it is sent, whatever its priority, as soon as Conn.overtaken reaches half of
+// maxOvertaken.
+//
+// Without this rule, the stream would have to reach the head of the ring first. With ten low-priority downloads ahead
+// of it, it would wait until ten times maxOvertaken bytes had been sent.
 const ShortOutput = 1 << 10
 
 // pump moves DATA frames into the output.

@@ -13,8 +13,9 @@ const (
 	outLimit = 256 << 10
 	// lowMark is the size of a stream's queue at which StreamWritable is called.
 	lowMark = 32 << 10
-	// A DATA frame smaller than smallFrame earns the peer no allowance for empty frames, unless the frame empties the
-	// stream's queue. Otherwise a peer could earn unlimited allowance by granting a window of one byte at a time.
+	// Each DATA frame that is sent allows the peer more frames without content; see Budget. A frame smaller than
+	// smallFrame counts only if it empties the stream's queue. Without this rule, a peer could earn an unlimited
+	// allowance by granting a window of one byte at a time.
 	smallFrame = 256
 	// A write of fewer than smallPiece bytes is worth an extra copy into the queue, where it can share a frame with
 	// later writes.

@@ -41,8 +41,8 @@ type State struct {
 	LastAccepted *uint32 `json:"last_accepted,omitempty"` // stream ID in our final GOAWAY
 }
 
-// SettingsState is the Config with which the connection began. The peer relies on the values that were announced, so
-// the new process's own settings do not apply.
+// SettingsState is the Config with which the connection began. The new process keeps these settings instead of its own,
+// because the peer relies on the values that were announced.
 type SettingsState struct {
 	Streams      uint32 `json:"streams"`
 	StreamWindow uint32 `json:"stream_window"`

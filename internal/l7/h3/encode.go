@@ -49,7 +49,7 @@ func AppendData(b []byte, n int) []byte { return appendFrame(b, frameData, n) }
 
 // DataJoiner puts consecutive small pieces of a body into one DATA frame, as long as that frame is still unsent. The
 // zero value begins a new frame, so zero the joiner after any other output.
-type DataJoiner struct{ length int } // length is the last frame's, or 0 if that frame cannot grow
+type DataJoiner struct{ length int } // length is the size of the last frame, or 0 if that frame cannot grow
 
 // These are the largest lengths that fit in one byte and in two (RFC 9000, section 16).
 const (

@@ -116,8 +116,8 @@ func matches(list, etag string) bool {
 func opaqueTag(etag string) string { return strings.TrimPrefix(etag, "W/") }
 
 // rangeApplies evaluates If-Range by the strong comparison (RFC 9110 section 13.1.5). A date is a strong validator only
-// if the response was sent at least a second after that date (RFC 9110 section 8.8.2.2). It never is for a compressed
-// body, whose bytes may differ each time.
+// if the response was sent at least a second after that date (RFC 9110 section 8.8.2.2). For a compressed body a date
+// is never strong, because the bytes may differ each time.
 func (o *Object) rangeApplies(q *Request, stored []h1.Field) bool {
 	if q.has&hasIfRange == 0 {
 		return true
@@ -228,7 +228,8 @@ func AppendPartsEnd(dst []byte, boundary string) []byte {
 }
 
 // AppendUnsatisfied appends the stored fields that belong in a 416. It leaves out the fields that describe the body. It
-// also leaves out the caching fields, with which a cache in front might serve the 416 to requests without a range.
+// also leaves out the caching fields, so that a downstream cache does not store the 416 and serve it to requests
+// without a range.
 func AppendUnsatisfied(dst, stored []h1.Field) []h1.Field {
 	from := len(dst)
 	dst = AppendNotModified(dst, stored)

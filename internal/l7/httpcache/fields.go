@@ -139,8 +139,10 @@ func describesBody(name string) bool {
 
 // AppendFetch appends the fields of the backend request for q. stored holds the fields of the response to revalidate,
 // or is nil. The client's conditions, Range and Cache-Control are not forwarded, because the cache evaluates them
-// itself. Nor are fields such as X-Original-URL, which make some backends respond for another URL, host or method. They
-// are not part of the key, so one client could use them to choose the response that everyone gets.
+// itself.
+//
+// Fields such as X-Original-URL are dropped too. They make some backends respond for another URL, host or method, but
+// are not part of the cache key. So one client could use them to choose the response that everyone gets.
 func AppendFetch(dst []h1.Field, q *Request, stored []h1.Field) []h1.Field {
 	for i := range q.Fields {
 		if !staysHere(q.Fields[i].Name, q.Reload) {

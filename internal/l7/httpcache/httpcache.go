@@ -4,16 +4,16 @@
 // 9211 (Cache-Status), 9213 (CDN-Cache-Control) and 9875 (cache groups). It takes the time as a parameter and keeps no
 // state.
 //
-// A request passes these functions:
+// A request goes through these functions:
 //
 //	q := NewRequest(method, fields)       // then set q.Identified and q.Reload
 //	q.Bypass(), IsSignedTarget(target)    // a reason: the cache takes no part
 //	AppendVariant(key, names, fields)     // names: the Vary of this URL's responses
-//	policy.IsPersonal(&q)                 // if object.Anonymous: then the request passes
+//	policy.IsPersonal(&q)                 // if so, an Anonymous object must not serve q
 //	object.Use(&q, now)                   // fresh, stale but usable, or to be validated
 //	object.Answer(&q, stored, length)     // 200, 206, 304 or 416
 //
-// A fetch and its response pass these:
+// A fetch and its response go through these:
 //
 //	AppendFetch(nil, &q, stored)          // the fields of the backend's request
 //	policy.Store(&q, &response)           // the Object to store, or the reason against it
@@ -22,7 +22,7 @@
 // Ranges of large bodies are fetched and stored in parts: see StorePart.
 //
 // A 304 that answers a validation first updates the stored fields (Updates,
-// AppendUpdated). The result passes Store and AppendStored as a new response does.
+// AppendUpdated). The result goes through Store and AppendStored as a new response does.
 package httpcache
 
 import "time"

@@ -24,8 +24,8 @@ func (p *Policy) StorePart(q *Request, r *Response) (o Object, part Part, reason
 	if r.Status != 206 || !ok || r.Length >= 0 && r.Length != part.Length {
 		return o, part, Range
 	}
-	// Some servers compress the range, instead of sending a range of the compressed body. Only
-	// the length shows the difference.
+	// Some servers compress the range, instead of sending a range of the compressed body. Only the body's length tells
+	// the two apart, so a compressed part must have a known length.
 	if _, encoded := lookup(r.Fields, "content-encoding"); encoded && r.Length < 0 {
 		return o, part, Range
 	}

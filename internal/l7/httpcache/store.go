@@ -138,8 +138,9 @@ type head struct {
 	pragma                       bool // Pragma: no-cache
 }
 
-// setsCookie reports whether a response has a Set-Cookie that neither no-cache nor private lists. "public" does not
-// make this safe, because session middleware adds its cookies to the public responses of file servers.
+// setsCookie reports whether a response has a Set-Cookie that neither no-cache nor private lists. Such a response is
+// unsafe to store even if it is marked "public". For example, session middleware may add a user's cookie to a static
+// file that the file server has marked public.
 func (h *head) setsCookie(fields []h1.Field) bool {
 	return h.cookie && !h.forbids(fields, "set-cookie")
 }
@@ -202,9 +203,9 @@ func hasDictionary(codings string) bool {
 	return hasMember(codings, "dcb") || hasMember(codings, "dcz")
 }
 
-// born returns the time at which the response had age 0, in Unix milliseconds (RFC 9111 section 4.2.3). Date has whole
-// seconds, and born assumes the end of that second. Assuming its start would make most responses with max-age=1 arrive
-// stale.
+// born returns the time at which the response had age 0, in Unix milliseconds (RFC 9111 section 4.2.3). Date is rounded
+// down to a whole second, and born assumes the end of that second. If it assumed the start, a response would look up to
+// a second too old, and most responses with max-age=1 would arrive stale.
 func born(h *head, date int64, r *Response) int64 {
 	age, _, _ := strings.Cut(h.age, ",")
 	seconds, _ := parseSeconds(trimSpace(age))
@@ -246,8 +247,8 @@ func (p *Policy) setLifetime(o *Object, h *head, r *Response) bool {
 // setStale sets the windows in which the stale response may be used.
 //   - must-revalidate, proxy-revalidate and no-cache forbid stale use (RFC 9111 section 4.2.4).
 //   - s-maxage forbids it too, unless the response also states a window. Its author then evidently wants stale use.
-//   - A response that is never fresh gets the policy's windows only if it is public. Applications mark a user's own
-//     pages with max-age=0 or an Expires in the past.
+//   - A response that is never fresh gets the policy's windows only if it is public. Without "public", max-age=0 or an
+//     Expires in the past often marks a user's own page.
 func (p *Policy) setStale(o *Object, h *head) {
 	if h.mustRevalidate || h.proxyRevalidate || h.noCache {
 		return

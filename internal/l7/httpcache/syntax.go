@@ -54,7 +54,7 @@ func members(list string) iter.Seq[string] {
 				}
 				from = i + 1
 			case list[i] == '"' && quotes:
-				// After a quote without an end, no later one has an end either.
+				// If this quote is never closed, no later quote is closed either, so the search is not repeated.
 				n := quotedEnd(list[i:])
 				quotes = n > 0
 				if quotes {

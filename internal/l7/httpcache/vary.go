@@ -39,9 +39,9 @@ func joinNames(found []string) (string, bool) {
 	return strings.Join(found, ","), len(found) <= MaxVary
 }
 
-// MergeVary returns the union of two results of VaryNames. Responses of one URL may
-// have different Vary fields; a key with the names of all keeps them apart. It reports
-// false if the union has more than MaxVary names.
+// MergeVary returns the union of two results of VaryNames. Responses for one URL may list different fields in Vary, and
+// only a key built from all those fields tells them apart. MergeVary reports false if the union has more than MaxVary
+// names.
 func MergeVary(a, b string) (names string, ok bool) {
 	switch {
 	case a == b || b == "":

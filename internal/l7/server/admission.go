@@ -228,8 +228,8 @@ func (c *connectionCounts) release(u connectionUses) {
 	c.table.Release(u.total)
 }
 
-// memoryID identifies the shared memory that holds the counts. Each table derives a different key from the same name,
-// so the key can serve as an ID.
+// memoryID identifies the shared memory that holds the counts. It is the key of a fixed name, which works as an ID
+// because each table derives its keys differently.
 func (c *connectionCounts) memoryID() uint64 { return c.names.Key("\x00memory") }
 
 func (c *connectionCounts) moving(u connectionUses) handover.Counted {

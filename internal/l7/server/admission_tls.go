@@ -55,9 +55,9 @@ type candidate struct {
 // connection costs a signature check.
 const readmitAtOnce = 10 * time.Millisecond
 
-// readmit closes the connections that their listeners no longer admit. Removing a listener or its client_ca does not
-// revoke any client, so clients with a certificate first get drain.timeout to finish. isOverdue is set once that time
-// is over.
+// readmit closes the connections that their listeners no longer admit. If the only cause is that a listener or its
+// client_ca was removed, no client has been revoked. Clients with a certificate then get drain.timeout to finish first.
+// isOverdue is set once that time is over.
 func (t *Thread) readmit(all []candidate, isOverdue bool) {
 	rejected := map[*Client]error{}
 	var draining []candidate

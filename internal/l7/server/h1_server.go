@@ -128,8 +128,8 @@ func (s *ServerH1) consume(p []byte) {
 	}
 }
 
-// backlogged reports whether the next pipelined request must wait until the client has read earlier responses.
-// Otherwise a few small requests could make the proxy buffer many large responses.
+// backlogged reports whether the next pipelined request must wait until the client has read earlier responses. Without
+// this wait, a few small requests could make the proxy buffer many large responses.
 func (s *ServerH1) backlogged() bool {
 	return s.state == serverHead && s.Req == nil && s.Transport.Buffered() > engine.HighWater
 }

@@ -131,11 +131,11 @@ func (s *ServerH1) handleFIN() {
 }
 
 // servesHalfClosed reports whether a client that sends FIN after its request still gets the response. The FIN is
-// ambiguous, because a client that has closed its socket completely sends the same FIN. Such a client resets the
-// connection when it receives data.
+// ambiguous: the client may be waiting for the response, or may have closed its socket and left. In the second case,
+// the client resets the connection when the response arrives.
 //
-// A generated response is always sent, because there is no backend work to cancel. A request waiting in a backend's
-// queue is always dropped by the caller, because most such clients have given up.
+// A generated response is always sent, because there is no backend work to cancel. If the request is still waiting in a
+// backend's queue, the caller always drops it, because most such clients have given up.
 func (s *ServerH1) servesHalfClosed() bool {
 	if s.Req != nil && s.Req.exchange != nil && s.Req.exchange.HasUnsentBody() {
 		return true

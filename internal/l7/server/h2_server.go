@@ -51,13 +51,14 @@ type ServerH2 struct {
 	unreportedResets int    // cancelled requests not yet reported to conn
 }
 
-// maxActiveRequests bounds a connection's exchanges, including those that have responded but whose Log phases are still
-// running. A connection with many open streams may exceed this bound, as long as at most maxActiveRequests/2 exchanges
-// have outlived their streams.
+// maxActiveRequests bounds a connection's exchanges. An exchange can outlive its stream, because its Log phases may
+// still be running. A new request is rejected only if it exceeds this bound and more than maxActiveRequests/2 exchanges
+// have outlived their streams. So open streams alone may exceed the bound.
 const maxActiveRequests = 200
 
 // maxReadH2 bounds the size of a read, because parsing thousands of small frames would delay other connections. Body
-// data is cheap to parse, so a read may always be twice as large as the body data in the previous read.
+// data is cheap to parse, so the bound grows during an upload. For example, after a read with 100 KiB of body data, the
+// next read may take twice that.
 const maxReadH2 = 64 << 10
 
 // serveH2 serves HTTP/2 on a transport. seen holds the bytes that were already read.
@@ -257,9 +258,9 @@ func (c *ServerH2) StreamWritable(s *h2.Stream) {
 	if st := s.Owner.(*StreamH2); st.exchange != nil {
 		st.exchange.ClientWritable()
 	}
-	// A fast client can accept more data at once than a stream keeps queued, so the queue may run empty. Less urgent
-	// streams would then fill the socket before the loop has read from this stream's backend again. To prevent that,
-	// they wait for one loop iteration.
+	// A fast client can accept more data at once than a stream keeps queued, so this stream's queue may run empty. Less
+	// urgent streams would then fill the socket before the loop has read from this stream's backend again. To prevent
+	// that, the other streams wait for one loop iteration.
 	if st, open := s.Owner.(*StreamH2); open && st.backlogged && s.Buffered() == 0 {
 		st.backlogged = false
 		if c.conn.Precedes(s) {
@@ -381,9 +382,11 @@ func (c *ServerH2) stillReads() bool {
 }
 
 // shares divides the connection's progress since the last check evenly among the streams that are waiting to send.
-// sentShare is each stream's share of the bytes that all streams have sent. ackedShare is each stream's share of
-// newlyAcked minus the bytes sent. The subtraction is needed because the kernel's buffer shrinks and grows at random
-// during a download.
+// sentShare is each stream's share of the bytes that all streams have sent. ackedShare is each stream's share of the
+// bytes that the client has read out of the kernel's buffer (newlyAcked).
+//
+// That buffer shrinks and grows at random during a download. So ackedShare counts only the part of newlyAcked that
+// exceeds the bytes sent.
 func (c *ServerH2) shares() (sentShare, ackedShare int64) {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0
@@ -476,8 +479,8 @@ func (c *ServerH2) startLinger() {
 const goawayTimeout = 5 * time.Second
 
 // awaitsClose reports whether a draining connection stays open until the client closes it. The proxy waits because the
-// client may be sending a request. Closing would then cause a RST, and the client would lose the GOAWAY that says that
-// the request was not processed.
+// client may be sending a request, to which a closed socket would answer with a RST. The RST could make the client lose
+// the GOAWAY, which tells it that the request was not processed.
 func (c *ServerH2) awaitsClose() bool {
 	return c.thread.Draining && time.Duration(c.lingerRounds)*c.thread.Server.Timeouts.Linger < goawayTimeout
 }

@@ -15,9 +15,9 @@ type idKey struct {
 }
 
 // idSource creates the connection IDs for one socket. A worker that replaces a crashed one inherits the same socket
-// numbers, but must recognise that the crashed worker's IDs are not its own. So the last byte of the nonce is a hash of
-// the preceding bytes, and each idSource uses a different seed. An ID from an earlier socket passes this check only by
-// chance, 1 time in 256.
+// numbers, but must recognise that the crashed worker's IDs are not its own. So the last byte of each ID's nonce is a
+// checksum of the preceding bytes, computed with a seed that differs for each idSource. An ID from an earlier socket
+// has a valid checksum only by chance, 1 time in 256.
 type idSource struct {
 	key  idKey
 	seed maphash.Seed

@@ -243,9 +243,9 @@ const (
 func (c *ServerH3) stillSends() bool {
 	sent := c.Conn.Sent()
 	c.quietChecks++
-	// Retransmissions become rare while a client is unreachable, so unacknowledged output counts as sending too. But
-	// the threshold must be above the size of a GOAWAY and an MTU probe. If these two packets counted as sending, every
-	// client that has left without closing would hold up the drain.
+	// Output that is not yet acknowledged counts as sending too, because retransmissions become rare while a client is
+	// unreachable. But up to two packets are ignored: a client that has left without closing never acknowledges the
+	// GOAWAY and an MTU probe, and must not hold up the drain.
 	if sent-c.Sent >= FullPacketH3 && c.Sent > 0 || c.Conn.InFlight() >= 2*FullPacketH3 {
 		c.quietChecks = 0
 	}
@@ -281,8 +281,7 @@ func (c *ServerH3) dropStalled() {
 	}
 }
 
-// sentShare returns how many bytes each waiting stream would have sent since the last check if all these streams had
-// got equal shares.
+// sentShare returns the bytes sent since the last check, divided evenly among the streams that are waiting to send.
 func (c *ServerH3) sentShare() int64 {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0

@@ -130,8 +130,9 @@ func (st *streamH3) begin(h *h2.Head, end bool) {
 // clients send the end of the stream in a separate packet, so the exchange is delayed briefly. If the exchange started
 // at once, the backend would get a body of unknown length, which many backends reject.
 //
-// The first body byte ends the delay. So the delay is skipped only for clients that may wait for a response before they
-// send their body.
+// A request that does have a body loses no time, because the first body byte ends the delay. The exceptions are gRPC
+// clients and clients that send Expect. They may wait for a response before they send their body, so they are not
+// delayed.
 func (st *streamH3) mayEndSoon() bool {
 	r := &st.request
 	return r.Length < 0 && st.tunnel == httpmsg.NoTunnel && !r.Header.Has("expect") && !grpc.IsNative(r)
@@ -333,8 +334,8 @@ func (st *streamH3) reset(code h3.ErrCode) {
 }
 
 // check ends the stream if the client does not complete the head, reads too slowly, or is silent while the stream
-// lingers. If the stream waits behind more urgent streams, it is credited with the number of bytes in share, as if it
-// had sent them.
+// lingers. A stream that waits behind more urgent streams must not look slow, so it is treated as if it had sent share
+// bytes.
 func (st *streamH3) check(now time.Duration, share int64) {
 	sent := st.stream.Sent() - st.lastSent
 	st.lastSent += sent

@@ -12,10 +12,12 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/handover"
 )
 
-// binding holds the objects with which this process serves a group. The sender keeps its binding so that it can take
-// the group back, even if the sender's configuration has changed by then. While a process holds a binding, the clients
-// count as connected, and count in their backends' loads. So a drained backend does not look empty while its last
-// connection is moving.
+// binding holds the listeners, routes and backends with which this process serves a group of connections. The sender
+// keeps its binding during the handover, so that it can take the group back even if its configuration has changed by
+// then.
+//
+// While a process holds a binding, the group's clients count as connected, and count in their backends' loads. So a
+// drained backend does not look empty while its last connection is moving.
 type binding struct {
 	view     *engine.View
 	followed *engine.Snapshot // the configuration that the clients' listener names refer to

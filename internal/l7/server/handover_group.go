@@ -169,7 +169,8 @@ func clientOf(x *engine.Exchange) movable {
 
 func (g *group) blame(x *engine.Exchange) { g.culprits = append(g.culprits, culprit{x, x.Serial}) }
 
-// isHeld reports whether the group has culprits, and also an exchange that could move if the culprits were gone.
+// isHeld reports whether culprits are holding back at least one other exchange in the group, which could move without
+// them.
 func (g *group) isHeld() bool {
 	return len(g.culprits) > 0 && slices.ContainsFunc(g.links, func(l link) bool {
 		return !slices.Contains(g.culprits, culprit{l.exchange, l.exchange.Serial})
@@ -184,8 +185,9 @@ func (g *group) cutCulprits() {
 	}
 }
 
-// checkListener returns why the named listener in v cannot continue a connection, or nil if the listener can.
-// Connections survive upgrades, so this check is what finally stops a client whose certificate has expired.
+// checkListener returns why the named listener in v cannot continue a connection, or nil if it can. This check also
+// stops a client whose certificate has expired. Without it, that client's connection could survive one upgrade after
+// another.
 func checkListener(v *engine.View, name string, security *tlsconn.Security, isHTTP bool) error {
 	l := v.Listeners[name]
 	switch {

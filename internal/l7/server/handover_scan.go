@@ -12,9 +12,10 @@ import (
 // A connection is not served between its export and its import. To keep that pause short, a thread detaches groups only
 // while the process has fewer than maxInTransit sockets in transit. All other clients are served meanwhile. Each thread
 // walks through its clients, and repeats the walk at growing intervals for the clients that could not move.
-// A client that may still move is not asked to leave. The scan releases a client to the drain if the client has a
-// lasting obstacle, or when half of the drain time is over. A released client can still move.
-// is a lasting one, or when half of the drain time is over. A released client can still move.
+//
+// The worker's drain spares a client that may still move. The scan "releases" a client, which means that the drain
+// applies to it, if the client has a lasting obstacle or when half of the drain time is over. A released client can
+// still move.
 
 const (
 	maxInTransit      = 64      // sockets; the last group may exceed it
@@ -24,8 +25,7 @@ const (
 	// If a group still cannot move after retireAfter, its shared backend connections get no new requests. The requests
 	// that hold a group back are mostly short, so the group soon breaks up into smaller groups.
 	retireAfter = time.Second
-	// A request that keeps other connections from moving is aborted when the time left until the process exits falls to
-	// lastCall.
+	// When only lastCall is left until the process exits, requests that keep other connections from moving are aborted.
 	lastCall = 2 * time.Second
 )
 

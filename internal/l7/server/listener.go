@@ -144,8 +144,9 @@ type ListenerInfo struct {
 	// connection's address.
 	bind netip.AddrPort
 
-	// total and ofListener identify the entries in the node-wide connection counts. Clients can share these two values,
-	// because an entry stays the same while any connection that it counts is open.
+	// total and ofListener identify the entries for the total and for this listener in the node-wide connection counts.
+	// All clients can use the same two values, because an entry stays the same as long as it counts at least one open
+	// connection.
 	total, ofListener quota.Use
 }
 
@@ -154,8 +155,8 @@ type Client struct {
 	*ListenerInfo
 	addr netip.Addr
 	port uint16
-	// moved is set if the connection's row now belongs to another node, or if its address now belongs to another
-	// listener. The connection then drains.
+	// moved is set if the forwarding table now assigns the connection to another node, or if the connection's address
+	// now belongs to another listener. The connection then drains.
 	moved    bool
 	standing standing          // the client's state in a handover
 	counted  quota.Use         // the permit that counts this connection against limits.per_client

@@ -11,10 +11,11 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/handover"
 )
 
-// FollowListeners applies a new configuration to the open connections. It drains a connection whose address no longer
-// belongs to the same listener, or now has another protocol. The drain is needed because a connection refers to its
-// listener by name, so a busy connection would keep using routes that are no longer offered at its address.
-// FollowListeners also closes the connections that their listener no longer admits.
+// FollowListeners applies a new configuration to the open connections. It drains a connection whose address now belongs
+// to another listener or has another protocol, and closes the connections that their listener no longer admits.
+//
+// The drain is needed because a connection refers to its listener by name. Without it, a busy connection would keep
+// using routes that are no longer offered at its address.
 //
 // Call it for each configuration, before that configuration's listeners start to accept.
 func (srv *Server) FollowListeners(now *engine.Snapshot) {
@@ -198,15 +199,15 @@ func (a *acceptor) follow(changes *listenerChanges) {
 	}
 }
 
-// checkAddress returns an error if v has given a handed-over client's address to another listener. Old workers get a
-// configuration later than new ones. Without this check, neither the sender nor the receiver would apply that change to
-// the connection.
+// checkAddress returns an error if v has given a handed-over client's address to another listener. Such a change can
+// otherwise be missed: the new worker got the configuration before the connection arrived, and the old worker gets it
+// only after the connection has left.
 func checkAddress(v *engine.View, c *handover.Client) error {
 	binds := func(l *config.Listener) bool {
 		return l.Bind == c.Local || l.Bind.Addr().IsUnspecified() && l.Bind.Port() == c.Local.Port()
 	}
 	own := v.Listeners[c.Listener].Config
-	// a PROXY header replaces Local
+	// The last two conditions cannot be checked with the PROXY protocol, because the header has replaced c.Local.
 	if c.Drains || own.ProxyProtocol != nil || binds(own) || !slices.ContainsFunc(v.Config.Listeners, binds) {
 		return nil
 	}

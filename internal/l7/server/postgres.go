@@ -86,7 +86,7 @@ func (p *postgresConn) Received(b []byte) {
 		return
 	}
 	length, code := binary.BigEndian.Uint32(p.received), binary.BigEndian.Uint32(p.received[4:])
-	// Any further bytes would have arrived unencrypted, before the handshake.
+	// The message must arrive alone. Any further bytes would be unencrypted, because the handshake has not begun.
 	alone := length == postgresHead && len(p.received) == postgresHead
 	switch {
 	case code == cancelRequest && minCancel <= length && length <= maxCancel:
@@ -119,9 +119,9 @@ func (p *postgresConn) reply(b byte) {
 	_, _ = unix.Write(p.plain.FD(), []byte{b}) // the next read reports a broken connection
 }
 
-// cancel sends a cancel request to every backend that may have the session, because another worker or node may be
-// carrying the session. Backends that do not know the request's key ignore it. The client waits for its connection to
-// close, so a late cancel request cannot hit the client's next query.
+// cancel sends a cancel request to every backend that may have the session. The right backend is unknown, because the
+// session may run through another worker or node. Backends that do not know the request's key ignore it. A late cancel
+// request cannot hit the client's next query, because the client first waits for this connection to close.
 func (p *postgresConn) cancel(request []byte) {
 	backends := p.candidates()
 	p.received, p.cancels = request, make([]cancelConn, len(backends))

@@ -235,8 +235,8 @@ func (d *tcpDial) CanRiskTrial() bool { return len(d.tried) <= 1 }
 func (d *tcpDial) NeedsAnother() bool { return true }
 
 // backendClosed notes that the backend closed the connection before the client did. Closing within a second counts as
-// an error. A database at its connection limit, for example, closes new connections at once. If such a close were not
-// an error, the database would have the fewest connections and attract all new connections.
+// an error. For example, a database at its connection limit closes new connections at once. Unless that counted as an
+// error, the balancer would see few open connections there and send it all new ones.
 func (d *tcpDial) backendClosed() {
 	if now := d.thread.Loop.Now(); d.backend != nil && now-d.dialedAt < time.Second {
 		d.backend.Load.Stats.ErrorsOf(true).Add(now)

@@ -223,8 +223,8 @@ func (e *tcpEnd) Ended(err error) {
 	case p.finished: // while the last bytes were written
 		e.transport.Close()
 	case err == tlsconn.ErrTruncated && e.peer.readClosed:
-		// Many programs send no close_notify once their peer has sent close_notify, so this is not an error. But a
-		// client that is still reading must not take the backend's data to be complete.
+		// A missing close_notify is not an error here, because many programs omit it once their peer has sent one. But
+		// if the backend omitted it, the client still gets a reset, so that the data does not look complete.
 		p.finish(nil, e == &p.backendEnd)
 	case err != io.EOF && e == &p.clientEnd:
 		p.Finish(&l7.Error{Source: l7.FromClient, Reason: lb.ClientAbort, Err: err})

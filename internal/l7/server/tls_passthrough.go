@@ -64,8 +64,8 @@ type clientHello struct {
 }
 
 // serveHello forwards a connection without decrypting it if its server name is configured for passthrough. Any other
-// connection begins a TLS handshake if the listener has certificates, so that crypto/tls reports what is wrong with a
-// malformed ClientHello.
+// connection begins a TLS handshake, if the listener has certificates. That includes a connection with a malformed
+// ClientHello, so that crypto/tls can report what is wrong.
 func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello) {
 	v, undecided := t.Engine.View.Load(), l.Config.Protocol.HasRoutes() // see serve
 	if current := v.Listeners[c.Listener]; current != nil {
