@@ -285,7 +285,8 @@ func (all reports) mostBroken(broken []tunnel) string {
 	})
 }
 
-// unreachableFrom returns the members that name cannot reach by tunnel, and that have acknowledged this by gossip.
+// unreachableFrom returns the members that the named member cannot reach by tunnel. It includes only those that have
+// acknowledged the failure by gossip.
 func (all reports) unreachableFrom(name string) (names []string) {
 	for _, to := range all[name].Unreachable {
 		if slices.Contains(all[to].Confirms[name], tunnelCheck) {

@@ -98,8 +98,8 @@ type scannedHolder struct {
 	limit  backendLimit
 }
 
-// permitHolders lists the holders of permits for the limits in the map full. A request counts as stalled once it has
-// made no progress for stalledAfter.
+// permitHolders lists who holds the permits of the limits that have been reached. The argument `full` holds these
+// limits, by endpoint. A request counts as stalled once it has made no progress for stalledAfter.
 func permitHolders(t *Thread, full map[*Endpoint][]backendLimit, stalledAfter time.Duration) (all []scannedHolder) {
 	add := func(b *Backend, longLived bool, h PermitHolder) {
 		for _, l := range full[b.Endpoint] {
@@ -153,8 +153,8 @@ const (
 	pausedBytes     = 2 * HighWater // buffered for a body whose receiver is not reading
 )
 
-// AddRequestMemory adds the estimated memory of each request in progress to the entry for the request's client in the
-// map bytes.
+// AddRequestMemory adds the estimated memory of each request in progress to the given map, which sums up the bytes by
+// client.
 func (t *Thread) AddRequestMemory(bytes map[fairshare.Client]int64) {
 	for _, x := range t.Active {
 		if client := x.usageClient(); client.Network.IsValid() && x.internal == nil {

@@ -54,10 +54,9 @@ func plainText(claim any) string {
 	return string(text)
 }
 
-// escapeClaim percent-encodes (RFC 3986, section 2.1) the bytes that a field would lose or a backend
-// misread: control characters, outer spaces, the commas of an element, and a "%" that looks like an
-// escape. So different claims stay different: "admin " is not "admin", and the group "a,admins" is
-// not two groups.
+// escapeClaim percent-encodes (RFC 3986, section 2.1) the bytes that would be lost in a header field or misread by a
+// backend: control characters, leading and trailing spaces, commas within a list element, and a "%" that looks like an
+// escape. So different claims stay different: "admin " is not "admin", and the group "a,admins" is not two groups.
 func escapeClaim(s string, element bool) string {
 	first, end := len(s)-len(strings.TrimLeftFunc(s, unicode.IsSpace)), len(strings.TrimRightFunc(s, unicode.IsSpace))
 	b := make([]byte, 0, len(s))
