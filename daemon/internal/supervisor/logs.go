@@ -101,7 +101,8 @@ func (sv *Supervisor) sendLogs() error {
 		if w.access {
 			fds = append(fds, int(access.Fd()))
 		}
-		if _, err := w.conn.Quick(sv.ctx, control.OpLogs, control.LogsRequest{Access: w.access}, fds, nil); err != nil {
+		_, err := w.conn.Quick(sv.ctx, control.OpLogs, control.LogsRequest{Access: w.access}, fds, nil)
+		if err != nil && w.conn.Failure() == nil { // a worker that has just exited, for example after its drain, needs no logs
 			errs = append(errs, fmt.Errorf("worker %s: %w", w.name(), err))
 		}
 	}

@@ -58,6 +58,26 @@ func TestAThreadHangsIfItIsStuckTwice(t *testing.T) {
 	}
 }
 
+func TestLogsAreReopenedAlthoughAnOldWorkerHasJustExited(t *testing.T) {
+	if !inOwnProcess(t) {
+		return
+	}
+	sv := openSupervisor(t, shortDir(t))
+	w := &worker{set: assemble(1, 1, 1, "lbd", nil), conn: control.NewConn(new(net.UnixConn))}
+	w.conn.Close()
+	close(w.conn.Ended)
+	setDraining := func(all ...*worker) {
+		sv.mu.Lock()
+		defer sv.mu.Unlock()
+		sv.draining = all
+	}
+	setDraining(w)
+	defer setDraining()
+	if err := sv.ReopenLogs(); err != nil {
+		t.Error(err)
+	}
+}
+
 // The connection of a killed worker ends before the process does. The supervisor must
 // report a crash, not a lost worker.
 func TestACrashIsReportedAlthoughTheConnectionEndsFirst(t *testing.T) {
