@@ -3,12 +3,14 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -42,6 +44,9 @@ func (h *holder) tlsConfig() *tls.Config {
 func goHTTP(version int) client {
 	return func(h *holder, in io.Reader, out io.Writer) error {
 		t := &http.Transport{TLSClientConfig: h.tlsConfig(), ForceAttemptHTTP2: version == 2, DisableKeepAlives: h.reconnects}
+		if version == 1 && h.verb == verbRequests {
+			t.DialContext = dialAlternating
+		}
 		defer t.CloseIdleConnections()
 		do := func(method string, body io.Reader) error {
 			r, err := http.NewRequestWithContext(h.ctx, method, h.url(), body)
@@ -68,6 +73,35 @@ func goHTTP(version int) client {
 		}
 		return do(http.MethodGet, nil)
 	}
+}
+
+// An alternatingConn holds back the data that it has read until a Write in progress has returned. Go's transport closes
+// a healthy HTTP/1 connection if its Write returns over 50 ms after the response has ended. On a busy host that happens
+// now and then, and the origin would blame the proxy for the reconnect.
+type alternatingConn struct {
+	net.Conn
+	writing sync.Mutex
+}
+
+func dialAlternating(ctx context.Context, network, addr string) (net.Conn, error) {
+	c, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return &alternatingConn{Conn: c}, nil
+}
+
+func (c *alternatingConn) Write(b []byte) (int, error) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	return c.Conn.Write(b)
+}
+
+func (c *alternatingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	return n, err
 }
 
 // checkHead also requires the fields of the filters, which a head that follows a move must still get.
