@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"regexp"
 	"time"
 
 	"github.com/cirque-lb/lb/internal/testing/rig"
@@ -34,18 +35,41 @@ func runLimits(t *setup) ([]result, error) {
 
 const refill = 2 * time.Second
 
-// bursts sends 80 requests at once, and counts wrong verdicts: 10 must pass, and one more may for
-// each 100 ms that the burst has begun.
+// bursts sends 80 requests at once, and counts wrong verdicts: 10 must pass, and one more may for each 100 ms that the
+// burst has begun. In addition, a node may let one request pass if it reports that the client's owner answered late, as
+// happens on a busy host. See "Limits over a cluster" in docs/guides/routing.md.
 func (t *setup) bursts(nodes []*rig.Running) (sum result) {
 	const size, burst = 80, 10
 	request := func(i int) error { return get(t.client, nodes[i%len(nodes)].Addr, nil).is(200, "") }
 	round(size, request) // opens the connections
+	time.Sleep(refill)
 	for range 5 {
-		time.Sleep(refill)
-		began := time.Now()
+		before, began := lateOwnerEvents(nodes), time.Now()
 		passed := size - round(size, request).lost
 		most := burst + 1 + int(time.Since(began)/(100*time.Millisecond))
-		sum.add(result{max(0, burst-passed, passed-most), size})
+		time.Sleep(refill)
+		for i, after := range lateOwnerEvents(nodes) {
+			if after != before[i] {
+				most++
+			}
+		}
+		wrong := max(0, burst-passed, passed-most)
+		if wrong > 0 {
+			fmt.Printf("%d requests of a burst passed, want %d to %d\n", passed, burst, most)
+		}
+		sum.add(result{wrong, size})
 	}
 	return sum
+}
+
+var lateOwner = regexp.MustCompile(`(?m)^lbd_filter_events_total\{.*"owner_late".*$`)
+
+// lateOwnerEvents returns, for each node, the line of its metrics that counts the late answers of owners. The line is
+// empty if the node has none, or does not answer.
+func lateOwnerEvents(nodes []*rig.Running) (lines []string) {
+	for _, n := range nodes {
+		metrics, _ := n.Node().Metrics()
+		lines = append(lines, string(lateOwner.Find(metrics)))
+	}
+	return lines
 }
