@@ -23,7 +23,8 @@ func (d *daemon) probePath(ctx context.Context, path steering.BackendPath) (deta
 	if endsAtXDP(path, s.Peers) {
 		return "the backend is a node", nil
 	}
-	if detail, err = d.paths.Probe(ctx, path); errors.Is(err, l4.ErrNotProbed) {
+	detail, err = d.paths.Probe(ctx, path)
+	if errors.Is(err, l4.ErrNotProbed) {
 		return err.Error(), nil
 	}
 	return detail, err
@@ -42,7 +43,8 @@ func (d *daemon) dialPath(ctx context.Context, pool string, backend netip.AddrPo
 	if !found || !s.Fastpath.Forwards() || endsAtXDP(path, s.Peers) {
 		return nil, "", nil
 	}
-	if conn, err = d.paths.DialUDP(ctx, path); errors.Is(err, l4.ErrNotProbed) {
+	conn, err = d.paths.DialUDP(ctx, path)
+	if errors.Is(err, l4.ErrNotProbed) {
 		return nil, "", nil
 	}
 	return conn, fmt.Sprintf("%s by %s", netip.AddrPortFrom(path.VIP.Addr, path.VIP.Port), path.Forward), err

@@ -101,7 +101,8 @@ func (r *response) readBody(conn io.Reader, head *h1.Response, rest []byte, limi
 	for !body.Done() && len(r.body) < maxBody {
 		if len(rest) == 0 {
 			var err error
-			if rest, err = readMore(conn, rest[:0]); err == io.EOF {
+			rest, err = readMore(conn, rest[:0])
+			if err == io.EOF {
 				r.bodyErr = body.EOF()
 				return
 			} else if err != nil {

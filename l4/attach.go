@@ -240,7 +240,8 @@ func otherProgram(attrs *netlink.LinkAttrs) string {
 // reports whether the interface lacked the program.
 func (a *attacher) attachNeighbourFinder(iface netlink.Link, program *ebpf.Program) (lacked bool, err error) {
 	if !a.noTCX {
-		if lacked, err = a.attachTCX(iface, program); !errors.Is(err, ebpf.ErrNotSupported) {
+		lacked, err = a.attachTCX(iface, program)
+		if !errors.Is(err, ebpf.ErrNotSupported) {
 			return lacked, err
 		}
 		a.noTCX = true

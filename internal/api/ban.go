@@ -74,7 +74,8 @@ func (c BanCommand) Parse() (network netip.Prefix, lasts time.Duration, err erro
 	if network, err = ParseNetwork(c.Network); err != nil || c.Remove {
 		return network, 0, err
 	}
-	switch lasts, err = time.ParseDuration(c.For); {
+	lasts, err = time.ParseDuration(c.For)
+	switch {
 	case err != nil:
 		return network, 0, fmt.Errorf("%q is not a duration such as 90s, 15m or 24h", c.For)
 	case lasts < time.Second || lasts > MaxBanTime:

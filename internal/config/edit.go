@@ -121,7 +121,8 @@ type span struct{ start, end int }
 func newEdit(text []byte, pool string) (e *edit, err error) {
 	files := parts("", text)
 	for i := range files {
-		if e, err = newFileEdit(files, i, pool); !errors.Is(err, ErrNoPool) {
+		e, err = newFileEdit(files, i, pool)
+		if !errors.Is(err, ErrNoPool) {
 			break
 		}
 	}

@@ -51,7 +51,8 @@ func Read(network *netlink.Handle) (*Host, error) {
 // Complete repeats a netlink dump while changes interrupt it, at most 10 times.
 func Complete[T any](list func() ([]T, error)) (all []T, err error) {
 	for range readAttempts {
-		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+		all, err = list()
+		if !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
 	}

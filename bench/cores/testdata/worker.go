@@ -103,7 +103,8 @@ func siteOf(stack []uintptr) (site string, inPool, isPeriodic bool) {
 	found := false
 	for frames, more := runtime.CallersFrames(stack), true; more; {
 		var f runtime.Frame
-		if f, more = frames.Next(); f.Function == "" {
+		f, more = frames.Next()
+		if f.Function == "" {
 			break
 		}
 		isPeriodic = isPeriodic || periodic.MatchString(f.Function)

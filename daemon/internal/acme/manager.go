@@ -288,7 +288,8 @@ func (m *Manager) Run(ctx context.Context) error {
 func (m *Manager) exchange(ctx context.Context, c *config.Config) {
 	var err error
 	if m.replicas != nil {
-		if err = m.replicas.exchange(ctx); isPassive(c) {
+		err = m.replicas.exchange(ctx)
+		if isPassive(c) {
 			m.replicas.passive = time.Now()
 		}
 	}

@@ -162,7 +162,8 @@ func readBackup(path string) (all []entry, err error) {
 	z, err := gzip.NewReader(f)
 	for in := json.NewDecoder(z); err == nil; {
 		var e entry
-		if err = in.Decode(&e); err == io.EOF {
+		err = in.Decode(&e)
+		if err == io.EOF {
 			return all, nil
 		}
 		all = append(all, e)

@@ -130,7 +130,8 @@ func (m *mysql) authenticate(user, password string, ch challenge) error {
 	err := m.send(fmt.Appendf(m.responseHead(), "%s\x00%c%s%s\x00", user, len(proof), proof, ch.plugin))
 	for err == nil {
 		var p []byte
-		switch p, err = m.receive(); {
+		p, err = m.receive()
+		switch {
 		case err != nil && ch.plugin != nativePassword && ch.plugin != cachingSHA2:
 			return fmt.Errorf("%w: %w", errPlugin, err)
 		case err != nil, p[0] == packetOK:

@@ -36,7 +36,8 @@ func (s *Server) wrapSession(state tls.ConnectionState, session *tls.SessionStat
 	if session, err = parts.join(needed, nil); err != nil {
 		return noTicket, nil
 	}
-	if ticket, err = s.ticketConfig.EncryptTicket(state, session); len(ticket) > maxTicket {
+	ticket, err = s.ticketConfig.EncryptTicket(state, session)
+	if len(ticket) > maxTicket {
 		return noTicket, nil
 	}
 	return ticket, err

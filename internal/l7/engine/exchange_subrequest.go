@@ -126,7 +126,8 @@ func (a *answer) Done() {
 func (x *Exchange) callSubrequest(f *Filter) (s *stock.Subrequest, err error) {
 	defer x.recoverPanic(f, "Subrequest", &err)
 	defer x.checkRequestPath(x.Session.Request.Target, &err)
-	if s, err = f.Subrequest(&x.Session); s != nil {
+	s, err = f.Subrequest(&x.Session)
+	if s != nil {
 		checkPath(s.Request, x.Session.Request.Target, &err)
 	}
 	return s, err

@@ -55,7 +55,8 @@ func (r *replacer) replace(old string) string {
 func compileReplacements(n config.Node, byName map[string][]replacement) (all []replacer, err error) {
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		at := n.Key(name)
-		if err = errors.Join(err, checkName(n, name)); strings.EqualFold(name, "host") {
+		err = errors.Join(err, checkName(n, name))
+		if strings.EqualFold(name, "host") {
 			err = errors.Join(err, at.Errorf("host can only be set"))
 		}
 		for _, c := range byName[name] {
