@@ -25,7 +25,7 @@ import (
 
 // Errors of Set.Command.
 var (
-	ErrUnknown = errors.New("no route uses this canary")
+	ErrUnknown = errors.New("no route uses the canary")
 	ErrAction  = errors.New("unknown action")
 	ErrEnded   = errors.New("the comparison has ended")
 )
