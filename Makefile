@@ -111,7 +111,7 @@ help: ## list the targets
 e2e: ## a suite that ends with a verdict: SUITE=name ARGS=flags; without SUITE, the list
 	@test/suite e2e "$(SUITE)" $(ARGS)
 
-release: ## as root: all suites of a release, in about 6 hours; it continues after an interruption; ARGS=-table only reports
+release: ## as root: all suites of a release, in about 7 hours; it continues after an interruption; ARGS=-table only reports
 	@test/release $(ARGS)
 
 bench: ## a suite that ends with numbers: SUITE=name ARGS=flags; without SUITE, the list
