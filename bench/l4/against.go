@@ -17,7 +17,7 @@ func (b *bench) loadOther(file string, own *ebpf.CollectionSpec) (*bench, error)
 	if err != nil {
 		return nil, err
 	}
-	other := &bench{rounds: b.rounds, packets: b.packets, noHolders: spec.Maps["holders"] == nil}
+	other := &bench{rounds: b.rounds, packets: b.packets}
 	for name, m := range own.Maps {
 		if spec.Maps[name] == nil {
 			spec.Maps[name] = m.Copy()

@@ -307,9 +307,6 @@ func (b *bench) fillServices(now uint64) error {
 
 // recordMoved writes the entries that searches would have made for the clients of portTurns.
 func (b *bench) recordMoved(now uint64) error {
-	if b.Flows.Type() != ebpf.Array { // an earlier build
-		return nil
-	}
 	for n := range uint32(1000) {
 		hash := hashOf(n, 40000, portTurns)
 		bucket := [bpf.FlowWays]bpf.FlowEntry{bpf.NewFlowEntry(hash, serviceOf(vips[4], portTurns-portIPIP)*backendsEach+
@@ -427,7 +424,7 @@ func (b *bench) writeRows(c testCase) error {
 	for i := range rows {
 		indexes[i], rows[i] = uint32(i), c.row&^bpf.RowPublished
 	}
-	if c.row&bpf.RowPublished != 0 && !b.noHolders {
+	if c.row&bpf.RowPublished != 0 {
 		if err := b.publish(rows); err != nil {
 			return err
 		}

@@ -89,7 +89,6 @@ type bench struct {
 	rounds, packets int
 	only            *regexp.Regexp
 	other           *bench  // the build of -against, or nil
-	noHolders       bool    // a build without published flows
 	stretch         float64 // ns of one change of a frame's length
 }
 
@@ -190,7 +189,7 @@ func (b *bench) yardCount(which int) (sum uint64, err error) {
 // exits counts the packets by reason.
 func (b *bench) exits() (map[string]uint64, error) {
 	counts := map[string]uint64{}
-	for i, r := range bpf.Reasons[:b.Counters.MaxEntries()] { // an earlier build has fewer
+	for i, r := range bpf.Reasons[:b.Counters.MaxEntries()] { // the build of -against may have fewer
 		var perCPU []uint64
 		if err := b.Counters.Lookup(uint32(i), &perCPU); err != nil {
 			return nil, err
