@@ -117,10 +117,10 @@ var cases = slices.Concat(
 		{"us, then one before: the socket is here", from(segment(4, ack), 14+20), source4, 1, former, 0, "xdp_found", withSocket, hit4},
 		{"two owners, sent to the newest", segment(4, ack), source4, 1000, second, 44, "xdp_sent", 0, yard{}},
 		{"three owners, sent to the newest", segment(4, ack), source4, 1000, third, 48, "xdp_sent", 0, yard{}},
-		{"beside 2 000 published flows, local owner", segment(4, ack), source4, 1000, local | bpf.RowPublished, 0, "xdp_local", 0, yard{}},
-		{"beside 2 000 published flows, remote owner", segment(4, ack), source4, 1000, remote | bpf.RowPublished,
+		{"beside 2 000 pinned flows, local owner", segment(4, ack), source4, 1000, local | bpf.RowPublished, 0, "xdp_local", 0, yard{}},
+		{"beside 2 000 pinned flows, remote owner", segment(4, ack), source4, 1000, remote | bpf.RowPublished,
 			40, "xdp_sent", 0, yard{}},
-		{"published flows", from(segment(4, ack), 14+20), source4, 2000, second | bpf.RowPublished, 44, "xdp_sent", 0, yard{}},
+		{"pinned flows", from(segment(4, ack), 14+20), source4, 2000, second | bpf.RowPublished, 44, "xdp_sent", 0, yard{}},
 		{"from a peer, one owner", tunnelled(0x10), 40 + source4, 1000, local, -40, "xdp_received", 0, yard{}},
 		{"from a peer, first of two: no socket, sent on", tunnelled(0x20, other), 44 + source4, 1000, local, 0, "xdp_forwarded", 0, yard{}},
 		{"from a peer, first of two: the socket is here", from(tunnelled(0x20, other), 44+14+20), 44 +
