@@ -7,6 +7,7 @@ import (
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
 	"github.com/cirque-lb/lb/internal/l7/h2"
+	"github.com/cirque-lb/lb/internal/l7/httpmsg"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -118,6 +119,17 @@ const suspendedRecheck = 50 * time.Millisecond
 // pastDeadline reports whether timeout.total or the client's own deadline has passed.
 func (x *Exchange) pastDeadline() bool { return x.Deadline > 0 && x.Thread.Loop.Now() >= x.Deadline }
 
+// isDialQueued reports whether the event loop has yet to start the connection for which the attempt waits.
+func (x *Exchange) isDialQueued() bool {
+	switch up := x.Upstream.(type) {
+	case *ClientH1:
+		return up.Conn.IsDialQueued()
+	case *RequestH2:
+		return up.Client.socket.IsDialQueued()
+	}
+	return false
+}
+
 // Expired handles the timeout of x.wait.
 func (x *Exchange) Expired(*loop.Timer) {
 	switch x.wait {
@@ -139,7 +151,7 @@ func (x *Exchange) Expired(*loop.Timer) {
 	}
 	switch x.wait {
 	case waitConnection:
-		x.failAttempt(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
+		x.failAttempt(httpmsg.ConnectTimeoutError(x.isDialQueued()))
 	case waitQueue:
 		x.queueTimedOut()
 	case waitRequestBody:

@@ -412,7 +412,7 @@ var errPingTimeout = errors.New("backend does not respond to PING")
 // keep queueing for it. On an established connection, Expired enforces the timeouts.
 func (c *clientH2) Expired(*loop.Timer) {
 	if !c.settingsReceived {
-		c.failConnect(&l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect})
+		c.failConnect(httpmsg.ConnectTimeoutError(c.socket.IsDialQueued()))
 		return
 	}
 	now := c.thread.Loop.Now()

@@ -73,6 +73,18 @@ func DialError(err error) *l7.Error {
 	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.ConnectFailed, Err: err, Failure: l7.FailedConnect}
 }
 
+var errNotDialed = errors.New("lbd was too busy, or too short of TCP memory, to start connecting to the backend")
+
+// ConnectTimeoutError returns the error of an attempt that has no connection after connect_timeout. If the connection
+// was still queued in the event loop, the backend has never heard of it. The error then blames lbd, so that a crowd
+// cannot get healthy backends ejected.
+func ConnectTimeoutError(wasQueued bool) *l7.Error {
+	if wasQueued {
+		return &l7.Error{Status: 503, Reason: lb.Overload, Err: errNotDialed}
+	}
+	return &l7.Error{Status: 504, Source: l7.FromUpstream, Reason: lb.ConnectTimeout, Failure: l7.FailedConnect}
+}
+
 // TLSError returns the error of an attempt whose handshake failed.
 func TLSError(err error) *l7.Error {
 	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamTLS, Err: err, Failure: l7.FailedConnect}

@@ -55,6 +55,10 @@ func (c *Conn) Dial(l *Loop, to Remote, d Dialer) error {
 	return c.dial(l, to, d)
 }
 
+// IsDialQueued reports whether Dial has queued the connection and the loop has not started it yet, so that the server
+// knows nothing of it. A connection stays queued while the loop is overloaded, or while kernel TCP memory is short.
+func (c *Conn) IsDialQueued() bool { return c.origin == connecting && c.fd < 0 && !c.closed }
+
 // cancelQueuedDial notes that a queued connection was closed. Once more than half of the queued connections are closed,
 // it removes the closed ones. That matters because the queues can grow long while kernel memory is short.
 func (l *Loop) cancelQueuedDial() {

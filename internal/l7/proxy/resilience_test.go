@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/cirque-lb/lb/internal/state"
 	"github.com/cirque-lb/lb/internal/testing/porttest"
 	"github.com/cirque-lb/lb/internal/testing/testenv"
+	"github.com/cirque-lb/lb/l7"
 )
 
 // closedPort returns an address that refuses connections. No parallel test can take it.
@@ -503,4 +505,50 @@ func TestConnectionsToADisabledBackendAreClosed(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 	l.dial().get("/").want(t, "503", "503 Service Unavailable: no_healthy_backend\n")
+}
+
+// A turn of the event loop starts only a few connections, and queues the others. Here the turn lasts longer than
+// connect_timeout, so the queued connections time out before the backend has heard of them.
+func TestABusyProxyDoesNotBlameTheBackendForItsOwnDelay(t *testing.T) {
+	t.Parallel()
+	o := startOrigin(t, respondWith(ok))
+	var requests atomic.Int64
+	busy := l7.Filter{Request: func(*l7.Session) (*l7.Response, error) {
+		if requests.Add(1) == 2 { // meanwhile the other requests arrive, so that one turn reads them all
+			time.Sleep(300 * time.Millisecond)
+		}
+		time.Sleep(time.Millisecond)
+		return nil, nil
+	}}
+	l := startLab(t, labOptions{threads: 1, filters: map[string]l7.Filter{"busy": busy}}, fmt.Sprintf(`
+listeners: { web: { bind: "127.0.0.1:1" } }
+routes: [ { filters: [busy], pool: app } ]
+pools: { app: { connections: { connect_timeout: 20ms }, backends: [%q] } }
+`, o.addr))
+	client := l.h2c()
+	var unavailable atomic.Int64
+	get := func() {
+		res, err := client.Get("http://" + l.addr + "/")
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		res.Body.Close()
+		switch res.StatusCode {
+		case 200:
+		case 503:
+			unavailable.Add(1)
+		default:
+			t.Errorf("got the status %d, want 200 or 503", res.StatusCode)
+		}
+	}
+	get() // opens the connection that all requests share
+	var all sync.WaitGroup
+	for range 100 {
+		all.Go(get)
+	}
+	all.Wait()
+	if unavailable.Load() == 0 && !t.Failed() {
+		t.Skip("the requests arrived too slowly to fill the queue")
+	}
 }

@@ -46,6 +46,8 @@ type dialUser interface {
 	Dial(loop.Remote) error
 	// CancelDial closes a socket that is still connecting, or in its TLS handshake.
 	CancelDial()
+	// IsDialQueued reports whether the event loop has yet to start the connection. See loop.Conn.IsDialQueued.
+	IsDialQueued() bool
 	// LimitUnacked calls loop.Conn.LimitUnacked on both sockets.
 	LimitUnacked()
 	// Finish ends the client's connection, and calls tcpDial.Close.
@@ -110,8 +112,12 @@ func (d *tcpDial) Expired(*loop.Timer) {
 		d.user.Finish(&l7.Error{Reason: lb.Overload})
 		return
 	}
+	e := connectFailed()
+	if d.user.IsDialQueued() { // the backend has never heard of this connection, so it is not to blame
+		e = &l7.Error{Reason: lb.Overload}
+	}
 	d.user.CancelDial()
-	d.failed(connectFailed())
+	d.failed(e)
 }
 
 // Close leaves the queue, or counts the end of the connection.

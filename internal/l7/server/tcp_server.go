@@ -112,7 +112,7 @@ func (p *tcpProxy) start() {
 	p.upstream.start()
 }
 
-// Dial implements dialUser, as do the next two methods.
+// Dial implements dialUser, as do the next three methods.
 func (p *tcpProxy) Dial(to loop.Remote) error {
 	to.KeepAlive = true
 	return p.backendEnd.conn.Dial(p.thread.Loop, to, &p.backendEnd)
@@ -125,6 +125,8 @@ func (p *tcpProxy) LimitUnacked() {
 		}
 	}
 }
+
+func (p *tcpProxy) IsDialQueued() bool { return p.backendEnd.conn.IsDialQueued() }
 
 func (p *tcpProxy) CancelDial() {
 	p.backendEnd.transport.Close()
