@@ -57,12 +57,12 @@ type PickOptions struct {
 	Key       uint64        // for maglev and ring_hash: picks with the same key get the same candidate
 	Now       time.Duration // the current time on the Monitor's clock
 	OutOfTurn bool          // use a random turn, and leave the next one for the next pick
-	// SeesQueue is set if some candidates have long queues, which makes their latencies out of date. ewma then ignores
-	// latencies, and passes a turn only to a candidate with less than half as many requests waiting.
-	SeesQueue    bool
-	IsConnection bool   // the pick is for a TCP connection or a tunnel
-	Excluded     []int  // indices of candidates that Pick must not return
-	Turns        *Turns // the calling thread's Turns; if nil, each pick writes to the shared counter
+	// HasLongQueues is set if requests wait in long queues inside the candidates. ewma then takes no request away from a
+	// candidate for being busy, slow or silent. A TCP connection or a tunnel still goes to the least busy candidate.
+	HasLongQueues bool
+	IsConnection  bool   // the pick is for a TCP connection or a tunnel
+	Excluded      []int  // indices of candidates that Pick must not return
+	Turns         *Turns // the calling thread's Turns; if nil, each pick writes to the shared counter
 }
 
 func (o *PickOptions) excludes(i int) bool {

@@ -242,10 +242,10 @@ func TestBeingIdleEarnsABoundedShare(t *testing.T) {
 	}
 }
 
-func TestATurnLeavesALongQueueOnlyForAFarShorterOne(t *testing.T) {
-	for waiting, want := range map[int]int{0: 158, 400: 158, 600: 100, 1000: 100} {
+func TestLongQueuesAreNotEvenedOut(t *testing.T) {
+	for hasLongQueues, want := range map[bool]int{false: 158, true: 100} {
 		c := candidates(1, 1)
-		for range waiting {
+		for range 400 {
 			c[0].Stats.Begin(0)
 		}
 		for range 1000 {
@@ -253,12 +253,12 @@ func TestATurnLeavesALongQueueOnlyForAFarShorterOne(t *testing.T) {
 		}
 		b, random, got := build(t, "ewma", c), rand.New(rand.NewPCG(1, 2)), 0
 		for range 200 {
-			if b.Pick(PickOptions{Random: random.Uint64(), SeesQueue: true}) == 0 {
+			if b.Pick(PickOptions{Random: random.Uint64(), HasLongQueues: hasLongQueues}) == 0 {
 				got++
 			}
 		}
 		if got < want-2 || got > want+2 {
-			t.Errorf("a backend with %d waiting beside one with 1000 got %d of 200 requests, want about %d", waiting, got, want)
+			t.Errorf("with HasLongQueues %t, the shorter queue got %d of 200 requests, want about %d", hasLongQueues, got, want)
 		}
 	}
 }

@@ -15,6 +15,9 @@ import (
 // The fastest backend may be fast only because it serves a wrong page, so its share is capped. To enforce the cap, each
 // turn that a candidate takes from another adds to its debt, and each of its own turns pays some debt off. A candidate
 // with too much debt cannot take further turns; see earnedPerTurn.
+//
+// Long queues are not evened out; see PickOptions.HasLongQueues. Otherwise every request might be too late, instead of
+// only the requests at the slowest backend.
 type ewma struct {
 	leastRequest
 	monitor *Monitor
@@ -51,6 +54,7 @@ func (e *ewma) Pick(o PickOptions) int {
 	case len(e.index) == 1, s.IsSuspended(), s.isTrialDue(o.Now):
 	case o.IsConnection:
 		return e.index[e.leastBusy(turn, &o)]
+	case o.HasLongQueues:
 	case s.penalty.Load() != 0, s.Waiting() > 0 && !e.monitor.isOverlooked(s, o.Now):
 		best = e.cheapest(turn, &o)
 	}
@@ -88,9 +92,9 @@ func (e *ewma) nextServing(o *PickOptions) int {
 func (e *ewma) serves(i int, o *PickOptions) bool {
 	s := e.stats[i]
 	if s.IsSuspended() {
-		return s.isTrialDue(o.Now) || e.monitor.Overflows(o.Random)
+		return s.isTrialDue(o.Now) || e.monitor.IsOverloaded()
 	}
-	return !s.hasStopped(o.Now) || e.monitor.isOverlooked(s, o.Now) || e.monitor.hasFarFasterPeer(s)
+	return o.HasLongQueues || !s.hasStopped(o.Now) || e.monitor.isOverlooked(s, o.Now) || e.monitor.hasFarFasterPeer(s)
 }
 
 // cheapest compares the candidate whose turn it is with a few other candidates, and returns the candidate with the
@@ -116,12 +120,6 @@ func (e *ewma) cheapest(turn int, o *PickOptions) int {
 		errors = max(errors, maxErrors-1) // tolerate a few errors in other candidates, since the requests probably caused the errors
 	}
 	best, least := turn, e.cost(turn, compared, o)/float64(e.weight[turn])
-	if o.SeesQueue {
-		// Switch only to a candidate that costs less than half as much. If all long queues were evened out, every
-		// request might be too late, instead of only those at the slowest backend. But a backend with a far shorter
-		// queue, such as one that has just recovered, can still respond in time.
-		least /= 2
-	}
 	for k := 0; k < others && least > e.idleCost(); k++ {
 		i := other(k)
 		if c := e.stats[i]; o.excludes(e.index[i]) || c.debt.Load() > maxDebt-100 || c.IsSuspended() ||
@@ -149,9 +147,6 @@ func (g *group) add(s *Stats, weight uint64) {
 func (e *ewma) cost(i int, compared group, o *PickOptions) float64 {
 	s := e.stats[i]
 	load, slowness := float64(s.Waiting()), 1.0
-	if o.SeesQueue {
-		return load
-	}
 	if penalty := s.penalty.Load(); penalty != 0 {
 		// The penalty was measured at the last trial, and may now be too high. The other backends have since taken over
 		// this backend's requests, which may have slowed them down too. So cap the penalty by comparing with the pool's

@@ -63,7 +63,7 @@ type backendLatency struct {
 }
 
 func (s *Stats) forgetLatency() {
-	s.latency = backendLatency{}
+	s.latency, s.hadQueue = backendLatency{}, false
 	s.usualLatency.Store(0)
 	s.slowness.Store(0)
 	s.penalty.Store(0)
@@ -89,7 +89,7 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	}
 	own.recent.add(own.recent.value+step, backendSpan)
 	if o.Result == Succeeded {
-		own.lastSuccess = now
+		own.lastSuccess, s.hadQueue = now, o.Ahead > 0 && m.load.isHigh(x)
 	}
 	if !wasAvoided && o.Result == Succeeded {
 		own.usual.add(x, usualSpan)

@@ -19,28 +19,27 @@ type Monitor struct {
 	nextSample atomic.Int64
 	_          [64]byte
 
-	typical    atomic.Int64 // the pool's typical latency; 0 if unknown
-	late       atomic.Int64 // a latency that few responses exceed; 0 if unknown
-	farSlower  atomic.Int64 // see hasFarFasterPeer; 0 if unknown
-	pollsUntil atomic.Int64 // the pool counts as having long polls until this time
-	episodes   atomic.Int32 // number of backends in an episode; see outlier.go
-	// overflow is the probability, in thousandths, that a suspended backend is picked when its turn comes. See
-	// Overflows.
-	overflow    atomic.Int32
-	countsBound atomic.Bool // requests with Outcome.IsBound count too, because the policy does not compare backends
-	reorder     atomic.Bool // see Reorders
-	_           [64]byte
+	typical      atomic.Int64 // the pool's typical latency; 0 if unknown
+	late         atomic.Int64 // a latency that few responses exceed; 0 if unknown
+	farSlower    atomic.Int64 // see hasFarFasterPeer; 0 if unknown
+	pollsUntil   atomic.Int64 // the pool counts as having long polls until this time
+	episodes     atomic.Int32 // number of backends in an episode; see outlier.go
+	isOverloaded atomic.Bool  // see overload.go
+	countsBound  atomic.Bool  // requests with Outcome.IsBound count too, because the policy does not compare backends
+	reorder      atomic.Bool  // see Reorders
+	_            [64]byte
 
 	successes atomic.Int64 // successes of backends that are not suspended, counted only during episodes
 
 	mu        sync.Mutex // guards the fields below, and the members' non-atomic fields
 	policy    Policy
 	members   []*Stats
+	weight    int   // the sum of the members' weights
 	failures  int64 // failures, counted in the same way as successes
 	suspended int   // number of suspended members, including ejected ones
 	ejected   map[*Stats]Ejection
 	latency   poolLatency
-	overload  overload
+	load      poolLoad
 	random    uint64
 }
 
@@ -63,10 +62,11 @@ type Stats struct {
 	usualLatency  atomic.Int64 // latency.usual as a duration; 0 if unknown
 	slowness      atomic.Int32 // the backend's latency in percent of the expected latency; 0 if the backend is not slow
 
-	weight  int           // 0 if the backend is not a member
-	backoff time.Duration // the current time between trials
-	latency backendLatency
-	episode *episode // nil while the backend is healthy
+	hadQueue bool          // the last successful request took long enough to have waited in a queue
+	weight   int           // 0 if the backend is not a member
+	backoff  time.Duration // the current time between trials
+	latency  backendLatency
+	episode  *episode // nil while the backend is healthy
 	// Before the time needsTwoClientsUntil, it takes failures from at least two clients to suspend the backend. The
 	// time is set when one client's requests failed while the backend served other clients.
 	needsTwoClientsUntil time.Duration
@@ -91,6 +91,7 @@ type Outcome struct {
 	// if unknown.
 	Latency     time.Duration
 	Queued      time.Duration // time spent in the proxy's queues before the attempt
+	Ahead       int           // other requests that were in progress at the backend when the attempt began; 0 if unknown
 	IsOvertaken bool          // see Stats.IsOvertaken
 	Client      netip.Addr    // the client's network; needed only for a failure, or while Stats.IsObserved
 	Trial       bool          // see Stats.BeginTrial
@@ -120,8 +121,10 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 		s.weight = 0
 	}
 	all := make([]*Stats, len(members))
+	m.weight = 0
 	for i, c := range members {
 		all[i], c.Stats.weight = c.Stats, max(1, c.Weight)
+		m.weight += c.Stats.weight
 	}
 	for _, s := range m.members {
 		if s.weight == 0 || p.MaxEjected == 0 && m.policy.MaxEjected > 0 {

@@ -170,7 +170,8 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	case isAlike:
 		m.setStanding(s, healthy)
 	case evidence < evidenceToSuspend, e.onlyClient.IsValid() && now < s.needsTwoClientsUntil:
-	case m.hasFarFasterPeer(s) && now-s.latency.lastSuccess < maxBackoff:
+	// Clients also abandon a healthy backend whose queue is too long, whereas a peer that does no work never has a queue.
+	case m.hasFarFasterPeer(s) && (now-s.latency.lastSuccess < maxBackoff || o.Result == Abandoned && s.hadQueue):
 	case standing == halfOpen,
 		evidence >= evidenceToEject && e.own.failures >= int64(m.policy.Failures) && e.suspendedAt > 0 && now-e.suspendedAt >= confirmAfter:
 		if m.mayEject(now) {
@@ -179,7 +180,7 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		fallthrough
 	default:
 		if isUnusual := e.own.failures > 1 &&
-			math.Pow(min(m.overload.usualFailing, 0.5), float64(e.own.failures)) < unusual; standing == observed &&
+			math.Pow(min(m.load.usualFailing, 0.5), float64(e.own.failures)) < unusual; standing == observed &&
 			isUnusual && m.suspended < len(m.members)-1 {
 			m.setStanding(s, suspended)
 			e.suspendedAt, s.backoff = cmp.Or(e.suspendedAt, now), 0
@@ -196,7 +197,7 @@ func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(fa
 
 func (m *Monitor) mayEject(now time.Duration) bool {
 	most := max(1, int(m.policy.MaxEjected*float64(len(m.members))+1e-9))
-	return m.policy.MaxEjected > 0 && len(m.ejected) < most && now >= m.overload.noEjectionBefore
+	return m.policy.MaxEjected > 0 && len(m.ejected) < most && now >= m.load.noEjectionBefore
 }
 
 func (m *Monitor) eject(s *Stats, now time.Duration) bool {
@@ -253,59 +254,3 @@ func (s *Stats) IsSuspended() bool { return s.standing.Load() >= suspended }
 
 // WasEjected reports whether the backend was ejected, and has not passed its trials.
 func (s *Stats) WasEjected() bool { return s.standing.Load() >= halfOpen }
-
-// overload detects when the rest of a pool cannot absorb the requests of the suspended backends. If the suspensions
-// continued, the queues would grow until all requests fail, and that outcome is worse than one backend's failures.
-type overload struct {
-	recent, before   average // log of latency plus queue time: now, and before any suspension
-	failing          float64 // the fraction of recent attempts that failed
-	usualFailing     float64 // the same fraction over a longer time
-	noEjectionBefore time.Duration
-}
-
-const (
-	// Overflow begins when the latency has grown both by overloadFactor and by overloadDelay, and is complete at twice
-	// that latency. For example, if the latency was 100 ms, overflow begins at 350 ms and is complete at 700 ms.
-	overloadFactor = 3
-	overloadDelay  = 250 * time.Millisecond
-	recentSpan     = 32
-)
-
-// observeLoad takes a sample from a backend that is not suspended, and reports whether the sample ended any ejections.
-func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
-	l := &m.overload
-	l.usualFailing += (l.failing - l.usualFailing) / (4 * recentSpan)
-	l.failing *= 1 - 1.0/recentSpan
-	if failed {
-		l.failing += 1.0 / recentSpan
-	} else if o.Latency >= 0 && o.Result != Rejected && !s.isLongPoll(o) {
-		x := logOf(o.Latency + o.Queued)
-		l.recent.add(x, recentSpan/4)
-		if m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved() || l.before.samples < recentSpan {
-			l.before.add(x, 32*recentSpan)
-		}
-	}
-	share := 0.0
-	if m.suspended > 0 && m.policy.compares() {
-		isCrowded := s.Waiting() > 0
-		if before := durationOf(l.before.value); isCrowded || o.Queued > 0 {
-			share = float64(durationOf(l.recent.value))/float64(max(overloadFactor*before, before+overloadDelay)) - 1
-		}
-		share = min(max(share, 4*(l.failing-0.5), 0), 1)
-	}
-	if n := int32(1000 * share); n != m.overflow.Load() {
-		m.overflow.Store(n)
-	}
-	if share == 0 {
-		return false
-	}
-	l.noEjectionBefore, changed = now+maxBackoff, len(m.ejected) > 0
-	for s := range m.ejected {
-		m.setStanding(s, halfOpen)
-	}
-	return changed
-}
-
-// Overflows reports whether a suspended backend gets its turn after all, because the other backends are overloaded.
-// random is the pick's PickOptions.Random.
-func (m *Monitor) Overflows(random uint64) bool { return int32(random%1000) < m.overflow.Load() }

@@ -118,7 +118,7 @@ func (x *Exchange) observeFailure(result balance.Result, reason lb.Reason) {
 	if x.Backend.isUnlisted() || a.isObserved && (result != balance.Failed || a.result == balance.Failed || x.tunnel) {
 		return
 	}
-	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Trial: a.isTrial}
+	o := balance.Outcome{Result: result, Latency: -1, Queued: x.queueTime, Ahead: int(a.ahead) - 1, Trial: a.isTrial}
 	switch {
 	case a.sentAt == 0, x.bypassesQueue():
 	case a.answeredAt > 0:

@@ -56,6 +56,23 @@ func TestEjectionDoesNotOverloadTheRest(t *testing.T) {
 	}
 }
 
+// A failed trial is repeated at another backend, which would add to that backend's queue.
+func TestAnOverloadedPoolSendsNoTrials(t *testing.T) {
+	in := measured(failsHalf)
+	in.weights, in.writes, in.load, in.crowd = equal(2), 0, 0.5, 0.6
+	if got := in.run(t).between(in.from+5*time.Second, in.until); got.shares[1] > 1.05 {
+		t.Errorf("the healthy backend got more than its share: %v", got)
+	}
+}
+
+func TestAPopularBrokenURLBringsNoFailingBackendBack(t *testing.T) {
+	in := measured(fails)
+	in.weights, in.load, in.broken, in.until, in.end = equal(3), 0.2, 0.55, time.Minute, time.Minute
+	if got := in.summary(t); got.failed > 0.05 { // round robin fails 15 %
+		t.Error(got)
+	}
+}
+
 func TestWeightsHoldAtEveryLoad(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for _, weights := range [][]int{{1, 1, 1}, {1, 2, 3}, {1, 19}} {

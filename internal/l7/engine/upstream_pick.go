@@ -29,7 +29,9 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	o := balance.PickOptions{
 		Random: t.random.Uint64(), Now: t.Loop.Now(), Excluded: *tried, Turns: &t.turns, IsConnection: client.IsConnection(),
 	}
-	o.Key, o.SeesQueue = o.Random, p.limit.SeesQueue(o.Now)
+	isOverloaded := p.monitor.IsOverloaded()
+	// While the adaptive limit is on, the queue is in the proxy, and the backends' own queues are short.
+	o.Key, o.HasLongQueues = o.Random, p.limit.SeesQueue(o.Now) || isOverloaded && !p.limit.IsOn()
 	hasKey := false
 	if c.usesHash {
 		if key, ok := client.HashKey(p.Config.Hash); ok {
@@ -59,10 +61,11 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	case hasKey && !ejectsForAll(p.Config): // a hash key stays on its backend even if other requests fail there
 	case !hasKey && !b.acceptsAtOnce():
 		isPassed = true
+	case isOverloaded: // this is no trial, because repeating a failed trial would add to the load of the other backends
 	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now): // never use a retry as a trial, because it may be the request's last attempt
 		isTrial = true
 	default:
-		isPassed = !b.isSound() && !c.ignoresHealth && !p.monitor.Overflows(o.Random)
+		isPassed = !b.isSound() && !c.ignoresHealth
 	}
 	if isPassed {
 		i = c.alternative(o, i, hasKey)

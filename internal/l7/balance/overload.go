@@ -1,0 +1,100 @@
+package balance
+
+import (
+	"math"
+	"time"
+)
+
+// Sparing a slow or failing backend helps only while the other backends have room for its requests. Otherwise their
+// queues grow until all requests time out, and that outcome is worse than one backend's failures. So the monitor watches
+// the pool's latency, and every backend gets its own turns again while that latency is far above its baseline, or
+// while the other backends fail most of their requests too.
+//
+// A slow database behind all backends looks the same as a queue. The pool then behaves like round robin until the
+// baseline has caught up. The baseline stands still while a backend is suspended, because it would otherwise follow the
+// queue that the suspension causes.
+
+const (
+	// A pool is overloaded when its latency has grown both by overloadFactor and by overloadDelay. For example, with a
+	// baseline of 100 ms, the pool is overloaded above 350 ms.
+	overloadFactor = 3
+	overloadDelay  = 250 * time.Millisecond
+	// overloadFailing is the failure rate above which the other backends are no better than a suspended one. With a lower
+	// value, a popular URL that fails everywhere would bring a dead backend back.
+	overloadFailing = 0.75
+
+	recentSpan   = 8    // samples in the recent latency
+	failingSpan  = 32   // samples in the recent failure rate
+	baselineSpan = 1024 // samples in the baseline
+	minBaseline  = 32   // the first samples always count in the baseline, even those from sick backends
+	// baselineLag is the time constant with which the baseline follows a latency that has more than doubled. A busy pool
+	// collects baselineSpan samples in 4 s, so without this lag a growing queue would soon count as normal.
+	baselineLag = 2 * time.Minute
+)
+
+// poolLoad describes the recent attempts at the backends that are not suspended.
+type poolLoad struct {
+	recent, baseline average       // log of latency plus queue time: now, and while the pool was healthy
+	sampledAt        time.Duration // when the last latency was added
+	failing          float64       // the fraction of recent attempts that failed
+	usualFailing     float64       // the same fraction over a longer time
+	noEjectionBefore time.Duration
+}
+
+// IsOverloaded reports whether the pool has no room for the requests of a slow or suspended backend.
+func (m *Monitor) IsOverloaded() bool { return m.isOverloaded.Load() }
+
+// observeLoad takes a sample from a backend that is not suspended, and reports whether the sample ended any ejections.
+func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
+	l := &m.load
+	l.usualFailing += (l.failing - l.usualFailing) / (4 * failingSpan)
+	l.failing *= 1 - 1.0/failingSpan
+	switch {
+	case failed:
+		l.failing += 1.0 / failingSpan
+	case s.penalty.Load() != 0 && 2*s.weight <= m.weight:
+		// The queue of a slow backend says nothing about the room at the others, unless that backend is most of the pool.
+	case o.Latency >= 0 && o.Result != Rejected && !s.isLongPoll(o):
+		isHealthy := m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved()
+		l.addLatency(o.Latency+o.Queued, now, isHealthy)
+	}
+
+	// A request that had its backend to itself was in no queue, however long it took.
+	mayHaveQueued := o.Ahead > 0 || s.Waiting() > 0 || o.Queued > 0
+	restIsFailing := m.suspended > 0 && l.failing > overloadFailing
+	isOverloaded := m.policy.compares() && (mayHaveQueued && l.isHigh(l.recent.value) || restIsFailing)
+	if isOverloaded != m.isOverloaded.Load() {
+		m.isOverloaded.Store(isOverloaded)
+	}
+	if !isOverloaded || m.suspended == 0 {
+		return false
+	}
+	l.noEjectionBefore, changed = now+maxBackoff, len(m.ejected) > 0
+	for s := range m.ejected {
+		m.setStanding(s, halfOpen)
+	}
+	return changed
+}
+
+// addLatency adds a sample to the recent latency. If isHealthy is set, the sample also counts in the baseline.
+func (l *poolLoad) addLatency(latency, now time.Duration, isHealthy bool) {
+	x := logOf(latency)
+	// Only the earlier samples decide how much this one counts. If it had a say, slow responses would count less than
+	// fast ones, and the baseline would be too low.
+	hasDoubled := l.recent.value >= l.baseline.value+math.Ln2
+	switch {
+	case l.baseline.samples < minBaseline, isHealthy && !hasDoubled:
+		l.baseline.add(x, baselineSpan)
+	case isHealthy:
+		weight := min(1.0/baselineSpan, float64(now-l.sampledAt)/float64(baselineLag))
+		l.baseline.value += (x - l.baseline.value) * weight
+	}
+	l.recent.add(x, recentSpan)
+	l.sampledAt = now
+}
+
+// isHigh reports whether a latency, given as a logarithm, indicates a queue.
+func (l *poolLoad) isHigh(latency float64) bool {
+	baseline := durationOf(l.baseline.value)
+	return durationOf(latency) > max(overloadFactor*baseline, baseline+overloadDelay)
+}

@@ -1,0 +1,93 @@
+package balance
+
+import (
+	"testing"
+	"time"
+)
+
+// timedPool is a monitor whose backends respond in turn, one every 5 ms.
+type timedPool struct {
+	Monitor
+	backends []Candidate
+	now      time.Duration
+	ahead    int // see Outcome.Ahead
+}
+
+// newTimedPool returns a busy pool of two backends that have responded in 50 ms for a while.
+func newTimedPool(firstWeight int) *timedPool {
+	p := &timedPool{backends: candidates(firstWeight, 1), ahead: 1}
+	p.Configure(Policy{}, p.backends)
+	p.respond(10*time.Second, 50, 50)
+	return p
+}
+
+// respond lets each backend respond with its latency, in milliseconds, for some time.
+func (p *timedPool) respond(length time.Duration, latencies ...time.Duration) {
+	for end := p.now + length; p.now < end; {
+		for i, ms := range latencies {
+			p.now += 5 * time.Millisecond
+			p.Observe(p.backends[i].Stats, p.now, &Outcome{Latency: ms * time.Millisecond, Ahead: p.ahead})
+		}
+	}
+}
+
+func TestAGrowingQueueDoesNotBecomeTheBaseline(t *testing.T) {
+	p := newTimedPool(1)
+	for ms := time.Duration(50); ms < 3000; ms += 10 { // the queue of a pool at 110 % load
+		p.respond(100*time.Millisecond, ms, ms)
+		if got := p.IsOverloaded(); got && ms < 300 || !got && ms > 350 {
+			t.Fatalf("at a latency of %d ms, IsOverloaded is %t", ms, got)
+		}
+	}
+	p.respond(100*time.Millisecond, 50, 50)
+	if p.IsOverloaded() {
+		t.Error("the overload has outlasted the queue")
+	}
+}
+
+func TestALastingSlowdownBecomesTheBaseline(t *testing.T) {
+	p := newTimedPool(1)
+	p.respond(time.Minute, 500, 500)
+	if !p.IsOverloaded() {
+		t.Error("ten times the latency counts as normal after only one minute")
+	}
+	p.respond(time.Minute, 500, 500)
+	if p.IsOverloaded() {
+		t.Error("the new latency still counts as an overload after two minutes")
+	}
+}
+
+func TestASilentBackendBesideAFarFasterOneIsSuspendedUnlessItHadAQueue(t *testing.T) {
+	for lastLatency, want := range map[time.Duration]bool{50: true, 2900: false} {
+		p := newTimedPool(1)
+		silent := p.backends[1].Stats
+		p.respond(5*time.Second, 1, 50)
+		p.respond(10*time.Millisecond, 1, lastLatency)
+		for range 20 {
+			p.respond(time.Second, 1)
+			p.Observe(silent, p.now, &Outcome{Result: Abandoned, Latency: 3 * time.Second})
+		}
+		if got := silent.IsSuspended(); got != want {
+			t.Errorf("after a last response in %d ms, IsSuspended is %t", lastLatency, got)
+		}
+	}
+}
+
+func TestSlowRequestsAtIdleBackendsAreNoOverload(t *testing.T) {
+	p := newTimedPool(1)
+	p.ahead = 0
+	p.respond(time.Second, 500, 500)
+	if p.IsOverloaded() {
+		t.Error("the pool counts as overloaded")
+	}
+}
+
+func TestASlowBackendIsAnOverloadOnlyIfItIsMostOfThePool(t *testing.T) {
+	for weight, want := range map[int]bool{1: false, 19: true} {
+		p := newTimedPool(weight)
+		p.respond(time.Second, 10_000, 50)
+		if got := p.IsOverloaded(); got != want {
+			t.Errorf("with weight %d, IsOverloaded is %t", weight, got)
+		}
+	}
+}
