@@ -680,7 +680,7 @@ func (a *simulatedAttempt) fail(e *l7.Error) {
 
 // The results.
 
-// summary describes the visitors' requests that arrived in a period.
+// summary describes the requests that arrived in a period.
 type summary struct {
 	p95, p99 time.Duration // without long polls; a failed request counts with the client's whole patience
 	failures int
@@ -689,9 +689,14 @@ type summary struct {
 	shares   []float64 // how many of those each backend got, as a multiple of its share by weight
 }
 
+// between summarises the regular visitors' requests.
 func (s *simulation) between(from, until time.Duration) summary {
+	return s.summarise(s.requests, from, until)
+}
+
+func (s *simulation) summarise(all []*simulatedRequest, from, until time.Duration) summary {
 	out, requests, times := summary{shares: make([]float64, len(s.weights))}, 0, []time.Duration{0}
-	for _, r := range s.requests {
+	for _, r := range all {
 		if r.arrived < from || r.arrived >= until {
 			continue
 		}

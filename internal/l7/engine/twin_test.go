@@ -74,16 +74,43 @@ func drawIncident(seed uint64) incident {
 // the same requests. The second gets others, so the difference between the two shows the noise.
 type comparison struct {
 	*simulation
-	own   summary
-	plain [2]summary
+	own   result
+	plain [2]result
 }
+
+// result describes a run from the beginning of its incident on. The summary covers all clients that are not hostile,
+// including those of a crowd or a burst.
+type result struct {
+	summary
+	regularFailures int // the failures of the regular visitors alone
+}
+
+func (s *simulation) result() result {
+	all := s.requests
+	if s.scraper == 0 {
+		all = slices.Concat(all, s.strangers)
+	}
+	return result{s.summarise(all, s.from, s.end), s.between(s.from, s.end).failures}
+}
+
+// failureCounts are the counts that a reaction must not raise. The regular visitors have their own, because a large
+// crowd would hide their losses.
+var failureCounts = []struct {
+	name string
+	of   func(result) float64
+}{
+	{"failures", func(r result) float64 { return float64(r.failures) }},
+	{"failures of regular visitors", func(r result) float64 { return float64(r.regularFailures) }},
+}
+
+const maxSlowdown = 1.25
 
 func compare(t *testing.T, in incident) comparison {
 	c := comparison{simulation: in.run(t)}
-	c.own = c.between(in.from, in.end)
+	c.own = c.result()
 	in.keys, in.routeKeys = plainKeys, ""
 	for i := range c.plain {
-		c.plain[i] = in.run(t).between(in.from, in.end)
+		c.plain[i] = in.run(t).result()
 		in.seed = ^in.seed
 	}
 	return c
@@ -94,15 +121,64 @@ func (c comparison) slowdown() float64 {
 	return float64(c.own.p95) / float64(max(c.plain[0].p95, c.plain[1].p95))
 }
 
-// harms lists the ways in which the reactions have made the incident worse.
-func (c comparison) harms() (all []string) {
-	// Two plain runs can agree by chance, so the noise is at least three standard deviations of such a count.
-	a, b := float64(c.plain[0].failures), float64(c.plain[1].failures)
-	if noise := max(math.Abs(a-b), 3*math.Sqrt(max(a, b, 1))); float64(c.own.failures) > max(a, b)+noise {
-		all = append(all, "more failures")
+// failureNoise returns by how much a count of failures can be exceeded by chance, given the difference between plain runs.
+// Those runs can also agree by chance, so the noise is at least three standard deviations of a Poisson count.
+func failureNoise(count, difference float64) float64 {
+	return max(math.Abs(difference), 3*math.Sqrt(max(count, 1)))
+}
+
+// looksWorse reports whether this one run has failed more requests than the plain runs, or was slower.
+func (c comparison) looksWorse() bool {
+	for _, count := range failureCounts {
+		a, b := count.of(c.plain[0]), count.of(c.plain[1])
+		if count.of(c.own) > max(a, b)+failureNoise(max(a, b), a-b) {
+			return true
+		}
 	}
-	if c.slowdown() > 1.25 {
-		all = append(all, fmt.Sprintf("slower (%.2f x)", c.slowdown()))
+	return c.slowdown() > maxSlowdown
+}
+
+// averageHarms repeats an incident with other seeds, and lists the ways in which the average run is worse than a plain one.
+// One run proves little, because requests fail in clusters once a queue outgrows the clients' patience. For example, the
+// plain runs of draw 1036 fail 1 200 requests on average, with a standard deviation of 460.
+func (in incident) averageHarms(t *testing.T) (all []string) {
+	const repeats = 20
+	var runs []comparison
+	name := fmt.Sprintf("draw %d, mean of %d runs", in.seed, repeats)
+	for range repeats {
+		in.seed += 1 << 32
+		c := compare(t, in)
+		c.simulation = nil // frees its requests
+		runs = append(runs, c)
+	}
+	mean := func(value func(comparison) float64) (total float64) {
+		for _, c := range runs {
+			total += value(c) / repeats
+		}
+		return total
+	}
+	for _, count := range failureCounts {
+		own := mean(func(c comparison) float64 { return count.of(c.own) })
+		plain := mean(func(c comparison) float64 { return count.of(c.plain[0]) })
+		square := mean(func(c comparison) float64 { return math.Pow(count.of(c.plain[0])-count.of(c.plain[1]), 2) })
+		noise := failureNoise(plain, math.Sqrt(square))
+		t.Logf("%s: %.0f %s instead of %.0f, with a noise of %.0f", name, own, count.name, plain, noise)
+		if own > plain+noise {
+			all = append(all, "more "+count.name)
+		}
+	}
+	slowdown := math.Exp(mean(func(c comparison) float64 { return math.Log(c.slowdown()) }))
+	t.Logf("%s: p95 is %.2f x", name, slowdown)
+	if slowdown > maxSlowdown {
+		all = append(all, fmt.Sprintf("slower (%.2f x)", slowdown))
+	}
+	return all
+}
+
+// harms lists the ways in which the reactions have made the incident worse.
+func (c comparison) harms(t *testing.T) (all []string) {
+	if c.looksWorse() {
+		all = c.averageHarms(t)
 	}
 	if c.movedSessions > 0 {
 		all = append(all, fmt.Sprintf("%d moved sessions", c.movedSessions))
@@ -149,7 +225,7 @@ func TestTheDefaultsDoNoMoreHarmThanAPlainProxy(t *testing.T) {
 	var logSlowdowns float64
 	for i := range *draws {
 		c := compare(t, drawIncident(uint64(*firstDraw+i)))
-		if harms := c.harms(); len(harms) > 0 {
+		if harms := c.harms(t); len(harms) > 0 {
 			harmed++
 			t.Errorf("%s in %v", strings.Join(harms, ", "), c)
 		}
@@ -180,11 +256,28 @@ func TestOrdinarySituationsDoNotMisleadTheDefaults(t *testing.T) {
 	} {
 		in.weights, in.sick, in.from, in.until, in.end = equal(3), 1, 10*time.Second, 70*time.Second, 70*time.Second
 		c := compare(t, in)
-		if harms := c.harms(); len(harms) > 0 {
+		if harms := c.harms(t); len(harms) > 0 {
 			t.Errorf("%s: %s in %v", name, strings.Join(harms, ", "), c)
 		}
 		if last := c.between(in.until-10*time.Second, in.until); in.fault == cold && last.shares[0] < 0.8 {
 			t.Errorf("%s has not warmed up after a minute: %v", name, last)
+		}
+	}
+}
+
+// In these draws, the defaults once moved requests to backends that had no room for them.
+func TestAnOverloadDoesNotMisleadTheDefaults(t *testing.T) {
+	testenv.SkipIfShort(t)
+	for name, seed := range map[string]uint64{
+		"a crowd stays for minutes, while one backend fails now and then":     689,
+		"a backend that hangs on half of its requests has the shortest queue": 725,
+		"the healthy backends cannot take the requests of one that hangs":     1224,
+		"a canary responds while the main backend has collapsed":              1425,
+		"a welcome page responds while the other backends have collapsed":     1487,
+	} {
+		c := compare(t, drawIncident(seed))
+		if harms := c.harms(t); len(harms) > 0 {
+			t.Errorf("%s: %s in %v", name, strings.Join(harms, ", "), c)
 		}
 	}
 }
@@ -200,8 +293,9 @@ func TestTheTwinFindsEachKindOfHarm(t *testing.T) {
 		"too large a share": {keys: "balance: least_request,", fault: wrongPage, workers: 16},
 	} {
 		in.weights, in.load, in.sick, in.until, in.end = equal(3), 0.6, 1, 10*time.Second, 10*time.Second
-		if c := compare(t, in); !strings.Contains(fmt.Sprint(c.harms()), want) {
-			t.Errorf("got %q, want %q in %v", c.harms(), want, c)
+		c := compare(t, in)
+		if got := c.harms(t); !strings.Contains(fmt.Sprint(got), want) {
+			t.Errorf("got %q, want %q in %v", got, want, c)
 		}
 	}
 }
