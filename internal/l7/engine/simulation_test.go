@@ -8,11 +8,14 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
@@ -196,7 +199,7 @@ func (s *simulation) startEngines(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer limits.Close()
+		t.Cleanup(func() { discardLimits(t, limits) })
 		nodes[i].Limits = limits
 	}
 	for i := range s.processes {
@@ -212,6 +215,15 @@ func (s *simulation) startEngines(t *testing.T) {
 		s.threads = append(s.threads, thread)
 	}
 	s.advanceClock()
+}
+
+// discardLimits frees the memory of a table of limits. Closing a table leaves it mapped, which would add up to several
+// gigabytes in 2 000 draws.
+func discardLimits(t *testing.T, limits *os.File) {
+	defer limits.Close()
+	if err := unix.Fallocate(int(limits.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, math.MaxInt64); err != nil {
+		t.Error(err)
+	}
 }
 
 // startOfRun is the time on the loops' clock at which every run begins, so that a seed repeats its result.
