@@ -404,3 +404,13 @@ func BenchmarkPick(b *testing.B) {
 		}
 	}
 }
+
+func TestAPeerIsFarFasterWithAThirdOfTheLatencyAnd5msLess(t *testing.T) {
+	for latencies, want := range map[[2]time.Duration]bool{{0, 9}: true, {0, 3}: false, {20, 80}: true, {20, 50}: false} {
+		p := newTimedPool(1)
+		p.respond(20*time.Second, latencies[:]...)
+		if got := p.hasFarFasterPeer(p.backends[1].Stats); got != want {
+			t.Errorf("with %d ms, got %t", latencies, got)
+		}
+	}
+}

@@ -109,7 +109,7 @@ func (m *Monitor) observeLatency(s *Stats, now time.Duration, o *Outcome) {
 	// are just as slow, moving requests to them gains nothing.
 	limit := max(math.Ln2, slowDeviations*deviation)
 	peers, majority, fastest := m.latencyOfOthers(s)
-	storeRoughly(&m.farSlower, durationOf(fastest+max(math.Log(3), 2*deviation)))
+	storeRoughly(&m.farSlower, max(thrice(durationOf(fastest)), durationOf(fastest+2*deviation)))
 	expected := max(peers, own.usual.value)
 	s.slowness.Store(own.slowness(min(expected, majority), limit))
 	if isWarm := own.usual.samples == usualSpan && now-own.since > warmUp+m.policy.SlowStart; isWarm {
@@ -199,6 +199,11 @@ func (m *Monitor) latencyOfOthers(s *Stats) (peers, majority, fastest float64) {
 func (m *Monitor) hasFarFasterPeer(s *Stats) bool {
 	limit := m.farSlower.Load()
 	return limit > 0 && s.usualLatency.Load() > limit
+}
+
+// thrice triples a latency, but not the latencyFloor that it includes. The latency grows by at least latencyFloor.
+func thrice(latency time.Duration) time.Duration {
+	return latency + max(2*(latency-latencyFloor), latencyFloor)
 }
 
 // These are lower bounds for Late. minGuessedLate applies until the variance of the latencies is known.
