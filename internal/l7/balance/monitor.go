@@ -146,7 +146,7 @@ func (m *Monitor) Observe(s *Stats, now time.Duration, o *Outcome) (changed bool
 	}
 	result := o.Result
 	if result == Abandoned && (o.Latency < m.Late() || o.IsOvertaken) {
-		return false
+		return m.observeImpatience(s, now, o)
 	} else if m.IsHung(s, now, o) {
 		result = Failed
 	}

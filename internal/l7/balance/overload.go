@@ -22,6 +22,9 @@ const (
 	// overloadFailing is the failure rate above which the other backends are no better than a suspended one. With a lower
 	// value, a popular URL that fails everywhere would bring a dead backend back.
 	overloadFailing = 0.75
+	// overloadHold is how long an overload lasts after clients have timed out during a suspension. Each new attempt to
+	// spare the suspended backend would cost further timeouts, so such attempts must be rare.
+	overloadHold = 30 * time.Second
 
 	recentSpan   = 8    // samples in the recent latency
 	failingSpan  = 32   // samples in the recent failure rate
@@ -38,6 +41,7 @@ type poolLoad struct {
 	sampledAt        time.Duration // when the last latency was added
 	failing          float64       // the fraction of recent attempts that failed
 	usualFailing     float64       // the same fraction over a longer time
+	heldUntil        time.Duration // see overloadHold
 	noEjectionBefore time.Duration
 }
 
@@ -61,7 +65,7 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 
 	// A request that had its backend to itself was in no queue, however long it took.
 	mayHaveQueued := o.Ahead > 0 || s.Waiting() > 0 || o.Queued > 0
-	restIsFailing := m.suspended > 0 && l.failing > overloadFailing
+	restIsFailing := m.suspended > 0 && (l.failing > overloadFailing || now < l.heldUntil)
 	isOverloaded := m.policy.compares() && (mayHaveQueued && l.isHigh(l.recent.value) || restIsFailing)
 	if isOverloaded != m.isOverloaded.Load() {
 		m.isOverloaded.Store(isOverloaded)
@@ -72,6 +76,27 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	l.noEjectionBefore, changed = now+maxBackoff, len(m.ejected) > 0
 	for s := range m.ejected {
 		m.setStanding(s, halfOpen)
+	}
+	return changed
+}
+
+// observeImpatience handles a client that gave up too early to count against its backend, and reports whether that
+// ended any ejections. During a suspension, such clients can be the only sign of a queue: once the queue is longer than
+// their timeout, no response arrives any more. The real latency is unknown, so the sample is twice the client's wait.
+func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (changed bool) {
+	if o.IsOvertaken || o.Latency < overloadDelay/2 || m.episodes.Load() == 0 {
+		return false
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	estimate := *o
+	estimate.Latency *= 2
+	if m.suspended == 0 || s.IsSuspended() || s.weight == 0 || !m.load.isHigh(logOf(estimate.Latency)) {
+		return false
+	}
+	changed = m.observeLoad(s, now, &estimate, false)
+	if m.load.isHigh(m.load.recent.value) {
+		m.load.heldUntil = now + overloadHold
 	}
 	return changed
 }
