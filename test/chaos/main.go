@@ -74,6 +74,8 @@ func main() {
 			os.Exit(2)
 		}
 		failures = f
+	} else if *soak { // its report comes only after two hours
+		failures = os.Stdout
 	}
 	p := full
 	if *small {
