@@ -119,7 +119,7 @@ func TestSlowRequestsAreNoOverload(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for _, in := range []incident{{fault: remote}, {fault: creeps}, {polls: 0.4}, {burst: 500}} {
 		for seed := range *surgeRuns {
-			if c := compare(t, surge(in, seed)); c.own.failures > 0 || c.slowdown() > 1.25 {
+			if c := compare(t, surge(in, seed)); c.own.failures > 0 || c.slowdown() > maxSlowdown {
 				t.Error(c)
 			}
 		}
