@@ -57,7 +57,7 @@ func runSoak(lbd string, packages []string, length time.Duration, seed uint64, r
 		versions: map[*node]int{},
 	}
 	end := sync.OnceValue(func() error { return s.close(results) })
-	rig.EndOnInterrupt(func() { end() })
+	rig.EndOnInterrupt(s.load.end, func() { end() }) // the clients must stop before their namespace is removed
 	defer func() { err = errors.Join(err, end()) }()
 	if err := s.start(lbd, packages[0], length/quarters); err != nil {
 		return false, err
