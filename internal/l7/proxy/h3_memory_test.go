@@ -21,6 +21,10 @@ func TestUnreadHTTP3UploadsEndOnlyTheirOwnConnection(t *testing.T) {
 	l := startLabH3(t, labOptions{filters: map[string]l7.Filter{"waits": waits}}, document)
 	l.proxy.server.Unread.SetLimit(512 << 10)
 	innocent, greedy := l.raw(), l.raw()
+	// The client finishes its handshake first, and the server counts a rejection only after it has accepted the connection.
+	if err := greedy.get("/"); err != nil {
+		t.Fatal(err)
+	}
 	for range 30 {
 		if s := greedy.open(h3.AppendData(requestH3("PUT", "/"), uploadSize)); s != nil {
 			s.SetDeadline(time.Now().Add(patience))
@@ -31,7 +35,6 @@ func TestUnreadHTTP3UploadsEndOnlyTheirOwnConnection(t *testing.T) {
 	if err := innocent.get("/"); err != nil {
 		t.Error(err)
 	}
-	l.await(func() bool {
-		return l.proxy.server.Unread.Used() == 0 && l.count("lbd_rejected_connections_total") == 1
-	})
+	l.await(func() bool { return l.proxy.server.Unread.Used() == 0 })
+	l.await(func() bool { return l.count("lbd_rejected_connections_total") == 1 })
 }
