@@ -154,6 +154,9 @@ func (s *simulation) violation() error {
 	return nil
 }
 
+// About two seeds in a thousand break a promise by chance. For example, a healthy backend can get a run of requests for
+// the broken path, and lose a third of its share for one window. If a change makes a single seed fail, compare how many of
+// a few thousand seeds fail with and without that change.
 func TestRandomIncidentsSettleAndEnd(t *testing.T) {
 	testenv.SkipIfShort(t)
 	for seed := range uint64(testenv.Amount(150, 12)) {
@@ -210,5 +213,23 @@ func TestARetryAfterAnErrorStatusMovesNoSession(t *testing.T) {
 	in.sessions, in.load, in.routeKeys = 1, 0.1, "retry: { status: 500 },"
 	if s := in.run(t); s.repeatedWrites == 0 || s.movedSessions > 0 {
 		t.Errorf("%d retries moved %d sessions", s.repeatedWrites, s.movedSessions)
+	}
+}
+
+// A failure of a random incident can be traced only if its seed repeats it. Ejections are the difficult case, because the
+// engine applies them on a separate goroutine.
+func TestASeedRepeatsItsResult(t *testing.T) {
+	in := measured(fails)
+	in.keys, in.sick, in.load = "outlier: { eject: 1s },", 3, 0.3
+	first := in.run(t)
+	if len(first.ejected) == 0 {
+		t.Fatal("no backend was ejected")
+	}
+	for range testenv.Amount(20, 3) {
+		for i, got := range in.run(t).requests {
+			if want := first.requests[i]; got.server.index != want.server.index {
+				t.Fatalf("the request at %v went to backend %d, but to backend %d in the first run", got.arrived, got.server.index, want.server.index)
+			}
+		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/cirque-lb/lb"
 	"github.com/cirque-lb/lb/internal/config"
+	"github.com/cirque-lb/lb/internal/l7/balance"
 	"github.com/cirque-lb/lb/internal/l7/freelist"
 	"github.com/cirque-lb/lb/internal/l7/loop"
 	"github.com/cirque-lb/lb/internal/l7/quota"
@@ -146,7 +147,8 @@ type simulation struct {
 	events     events
 	isTicking  bool
 	threads    []*Thread
-	servers    map[string]*simulatedServer // by address
+	balancers  map[*Thread]balance.Balancer // as of the last tick
+	servers    map[string]*simulatedServer  // by address
 	users      [250]simulatedUser
 	requests   []*simulatedRequest // without those of the hostile client
 	strangers  []*simulatedRequest // those of a crowd, a scraper or a burst
@@ -161,7 +163,8 @@ type simulation struct {
 func (in incident) run(t *testing.T) *simulation {
 	in.processes, in.workers, in.work = cmp.Or(in.processes, 2), cmp.Or(in.workers, 4), cmp.Or(in.work, 40*time.Millisecond)
 	in.visitors = cmp.Or(in.visitors, len(simulation{}.users))
-	s := &simulation{incident: in, servers: map[string]*simulatedServer{}, ejected: map[int]bool{}}
+	s := &simulation{incident: in, servers: map[string]*simulatedServer{}, ejected: map[int]bool{},
+		balancers: map[*Thread]balance.Balancer{}}
 	for i := range in.weights {
 		s.servers[serverAddress(i)] = &simulatedServer{simulation: s, index: i}
 	}
@@ -171,6 +174,9 @@ func (in incident) run(t *testing.T) *simulation {
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(today)) // the clock of a loop must not be negative
 		s.startEngines(t)
+		s.lockEngines()
+		defer s.unlockEngines()
+		s.advanceClock()
 		if in.fault == cold && in.sick < len(in.weights) {
 			s.configure(t, in.sick)
 			s.after(in.from, func() { s.configure(t, 0) })
@@ -214,7 +220,23 @@ func (s *simulation) startEngines(t *testing.T) {
 		thread.simulatedConnect = s.connect
 		s.threads = append(s.threads, thread)
 	}
-	s.advanceClock()
+}
+
+// lockEngines holds back the goroutines that the engines start, such as the one that applies an ejection. Otherwise Go's
+// scheduler would decide how many events happen before such a goroutine runs, and a seed would not repeat its result.
+func (s *simulation) lockEngines() {
+	synctest.Wait()
+	for _, t := range s.threads {
+		t.Engine.mu.Lock()
+	}
+}
+
+// unlockEngines lets those goroutines run, and waits for them.
+func (s *simulation) unlockEngines() {
+	for _, t := range s.threads {
+		t.Engine.mu.Unlock()
+	}
+	synctest.Wait()
 }
 
 // discardLimits frees the memory of a table of limits. Closing a table leaves it mapped, which would add up to several
@@ -231,10 +253,22 @@ const startOfRun = 24 * time.Hour
 
 // advanceClock lets the goroutines of the engines catch up with the simulation. Doing that at every event would nearly double its cost.
 func (s *simulation) advanceClock() {
-	synctest.Wait()
+	s.unlockEngines()
 	time.Sleep(startOfRun + s.now - s.threads[0].Loop.Clock())
-	synctest.Wait()
+	s.lockEngines()
+	s.forgetOldTurns()
 	s.runLoops()
+}
+
+// forgetOldTurns clears the turns that a thread had reserved from a balancer that is now replaced. Those turns could
+// occupy the slot of the new balancer. That depends on the balancers' numbers, which the engines take from one counter in
+// an unpredictable order.
+func (s *simulation) forgetOldTurns() {
+	for _, t := range s.threads {
+		if v := t.Engine.View.Load(); v != nil && v.PoolViews[0].Balancer != s.balancers[t] {
+			t.turns, s.balancers[t] = balance.Turns{}, v.PoolViews[0].Balancer
+		}
+	}
 }
 
 func serverAddress(i int) string { return fmt.Sprintf("10.0.0.1:%d", i+1) }
@@ -255,6 +289,8 @@ func (s *simulation) configure(t *testing.T, first int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.unlockEngines()
+	defer s.lockEngines()
 	for _, thread := range s.threads {
 		snapshot, err := (&SnapshotBuilder{Engine: thread.Engine}).Prepare(1, cfg, nil)
 		if err != nil {
@@ -398,6 +434,8 @@ func (s *simulation) setHealth(h lb.Health) {
 	for address := range s.servers {
 		all[lb.BackendID{Pool: "a", Address: address}] = h
 	}
+	s.unlockEngines()
+	defer s.lockEngines()
 	for _, t := range s.threads {
 		t.Engine.SetState(state.State{Health: all})
 	}
