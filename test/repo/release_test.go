@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,6 +15,9 @@ import (
 func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 	t.Parallel()
 	testenv.NeedPrograms(t, "git")
+	// The go command needs the user's environment for its cache, but git must ignore the user's settings.
+	env := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "GIT_") })
+	env = append(env, "GIT_CONFIG_GLOBAL=/dev/null")
 	const lists = `[ "$2" != due ] || exec echo one 1; `
 	for _, c := range []struct {
 		name, suite string
@@ -24,7 +28,11 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 		{"the suite is skipped", lists + "exit 77", false},
 		{"the list of suites fails", "exit 1", false},
 		{"a file is edited meanwhile", lists + "echo >>test/suite", false},
-		{"a change of the product is committed meanwhile", lists + "echo >>main.go; git commit -qam later", false},
+		{"a change of the product is committed meanwhile", lists + "echo var x int >>main.go; git commit -qam later", false},
+		{"a comment is committed meanwhile", lists + "echo // why >>main.go; git commit -qam later", true},
+		{"a directive is committed meanwhile", lists + "echo //go:build never >>main.go; git commit -qam later", false},
+		{"a string that looks like a comment changes meanwhile", lists + "sed -i s/old/new/ main.go; git commit -qam later", false},
+		{"a BPF object is committed meanwhile", lists + "echo >>xdp.o; git commit -qam later", false},
 		{"a change of a suite is committed meanwhile", lists + "echo >>test/suite; git commit -qam later", true},
 		{"a change of a suite is committed during ci",
 			`[ "$2" != due ] || exec echo ci 1; echo >>test/suite; git commit -qam later`, false},
@@ -32,16 +40,18 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
 			script, err := os.ReadFile("test/release")
-			err = errors.Join(err, os.WriteFile(filepath.Join(dir, "release"), script, 0o644),
+			err = errors.Join(err, os.CopyFS(filepath.Join(dir, "test/codehash"), os.DirFS("test/codehash")),
+				os.WriteFile(filepath.Join(dir, "release"), script, 0o644),
 				os.WriteFile(filepath.Join(dir, "suite"), []byte("#!/bin/sh\n"+c.suite+"\n"), 0o644))
 			if err != nil {
 				t.Fatal(err)
 			}
-			run := exec.Command("sh", "-ec", `install -Dt test release suite; echo bin >.gitignore; touch main.go
+			run := exec.Command("sh", "-ec", `install -Dt test release suite; echo bin >.gitignore; touch xdp.o
+				echo 'const s = "// old"' >main.go
 				git init -q; git config user.name test; git config user.email test@example.org; git add .; git commit -qm first
 				test/release || true; git reset -q --hard "$(git rev-list --max-parents=0 HEAD)"
 				git add .; git commit --allow-empty -qm results; git clone -q . bin/elsewhere; bin/elsewhere/test/release -table`)
-			run.Dir, run.Env = dir, []string{"PATH=" + os.Getenv("PATH")}
+			run.Dir, run.Env = dir, env
 			out, err := run.CombinedOutput()
 			if (err == nil) != c.passes || !strings.Contains(string(out), "release: ") {
 				t.Errorf("test/release: %v\n%s", err, out)
