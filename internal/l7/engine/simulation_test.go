@@ -222,8 +222,9 @@ func (s *simulation) startEngines(t *testing.T) {
 	}
 }
 
-// lockEngines holds back the goroutines that the engines start, such as the one that applies an ejection. Otherwise Go's
-// scheduler would decide how many events happen before such a goroutine runs, and a seed would not repeat its result.
+// lockEngines holds back the goroutines that apply ejections until the next tick. Otherwise Go's scheduler would decide how
+// many events happen before such a goroutine runs, and a seed would not repeat its result. An event that calls a method
+// which locks an engine must call unlockEngines first, or it hangs.
 func (s *simulation) lockEngines() {
 	synctest.Wait()
 	for _, t := range s.threads {
