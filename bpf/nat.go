@@ -17,7 +17,8 @@ var natCompiled []byte
 
 // Flags for NAT services.
 const (
-	ServedNAT = 0x40 // a Served flag: the rows steer this service's packets
+	// ServedNAT is a flag for Served. It means that the rows select the node that gets this service's packets.
+	ServedNAT = 0x40
 	VIPNAT    = 0x80 // a VIP flag: one of its ports has ServedNAT
 )
 
@@ -34,11 +35,12 @@ type NATTuple struct {
 // NATEntry is a value in the flow table. An entry for the reply direction uses only Other and Expires. A DNS query is
 // the exception: it has no other entry than the reply entry, so that entry holds the state.
 type NATEntry struct {
-	Other                     NATTuple // key of the other direction
-	Expires                   uint64   // monotonic ns
-	Ifindex                   uint32
-	Backend, Life             uint16
-	SYNACK, Acknowledged      uint32 // for UDP, SYNACK is the port_state of nat_dns.h
+	Other         NATTuple // key of the other direction
+	Expires       uint64   // monotonic ns
+	Ifindex       uint32
+	Backend, Life uint16
+	// A UDP flow has no SYN-ACK, so it reuses the SYNACK field to hold an enum port_state; see nat_dns.h.
+	SYNACK, Acknowledged      uint32
 	Answered, Established     bool
 	ClientFIN, BackendFIN     bool
 	ClientReset, BackendReset bool

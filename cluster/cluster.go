@@ -156,7 +156,8 @@ func open(o Options, t timing, wrap wrapTransport) (*Cluster, error) {
 	if err != nil {
 		o.Log.Warn("a new identity", "error", err)
 	}
-	c.pinsChanged = true // the number of starts has increased
+	// newIdentity has counted this start, so the identity file must be saved again.
+	c.pinsChanged = true
 	c.view.seed = o.seed()
 	records := c.load()
 	c.seeds = newSeeds(c, o.Join, t.redial)

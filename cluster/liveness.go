@@ -79,7 +79,9 @@ func (e evidence) afterRound(p steering.Heartbeat, inMajority bool) evidence {
 	} else if !e.isIsolated() {
 		e.isolated = 0
 	}
-	if p.Silent && !e.heartbeat.Silent { // a host that has stalled may crash next
+	// The peer's kernel has just stopped replying. Forget any earlier excuse, because a host that was only stalled at
+	// that time may have crashed now.
+	if p.Silent && !e.heartbeat.Silent {
 		e.excused = false
 	}
 	e.heartbeat, e.beating = p, p.Serving && !(e.isIsolated() && inMajority)
@@ -158,7 +160,9 @@ func (c *Cluster) judge(heartbeats map[netip.Addr]steering.Heartbeat) []outbound
 	for _, p := range c.view.peers {
 		pulse, probed := heartbeats[p.Address.Unmap()]
 		if !probed && time.Since(c.opened) < appearWithin {
-			continue // a new supervisor sends heartbeats only when it has written its rows
+			// This supervisor has only just started, and sends no heartbeats until it has written its rows. It is too
+			// early to judge the peer.
+			continue
 		}
 		if p.reported != api.PeerAlive && taken[p.Address] {
 			pulse = steering.Heartbeat{}

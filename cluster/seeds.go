@@ -54,7 +54,9 @@ func (s *seeds) run(ctx context.Context) {
 		s.dialDue(ctx, first)
 		if first && ctx.Err() == nil {
 			s.cluster.reportUnmet()
-			s.cluster.setSynced() // no seed responds: this node is the first one, or cut off
+			// Count this node as synced even if no seed has responded. In that case it is either the first node of the
+			// cluster, or cut off from the others.
+			s.cluster.setSynced()
 		}
 		select {
 		case <-ctx.Done():
@@ -91,7 +93,8 @@ func (s *seeds) missing(first bool) (addresses []string) {
 	alive, dead := s.cluster.reach()
 	s.spread = 0
 	if first {
-		dead = dead[:min(len(dead), dialsAtOnce)] // one reply is enough, and the start waits for these dials
+		// Startup waits for the first round of dials, and one reply is enough, so try only a few dead members.
+		dead = dead[:min(len(dead), dialsAtOnce)]
 	} else if len(alive) > promptMembers {
 		s.spread = min(time.Duration(len(alive))*spreadPerNode, maxSpread)
 	}

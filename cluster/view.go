@@ -205,7 +205,8 @@ func (v *view) wanted(now time.Time) (members []steering.Member, again time.Time
 	members = slices.Clone(current.Members)
 	switch me := members[i]; {
 	case v.ready:
-		members[i] = v.self // a drain, another weight, or a restart of the host
+		// Update this node's entry. It differs after a drain, a change of weight or a reboot of the host.
+		members[i] = v.self
 	case me.Boot != v.self.Boot:
 		return slices.Delete(members, i, i+1), again // the entry is from before the host restarted
 	}

@@ -90,7 +90,9 @@ func (d *daemon) runHealthFile(ctx context.Context) error {
 	keep := func() {
 		select {
 		case <-d.node.Serving():
-		default: // the monitor has no targets yet, and after a failed start the next supervisor needs the saved results
+		// The node is not serving yet, so the monitor has no targets. Do not overwrite the saved results, because the
+		// next supervisor needs them if this start fails.
+		default:
 			return
 		}
 		text := string(d.monitor.Save())

@@ -192,7 +192,8 @@ func (d *daemon) listen() (err error) {
 		d.http = inheritListener(d.handover.HTTP, d.handover.Address, c.HTTP)
 		d.deploy = inheritListener(d.handover.Deploy, d.handover.Group+":"+d.handover.Socket, c.DeployGroup+":"+c.Socket)
 		if d.deploy == nil && d.handover.Deploy > 0 {
-			_ = os.Remove(admin.DeploySocket(d.handover.Socket)) // the socket still belongs to the previous group
+			// The old deploy socket is not reused. Remove it, because it still grants access to the previous group.
+			_ = os.Remove(admin.DeploySocket(d.handover.Socket))
 			unix.Close(d.handover.Deploy)
 			d.handover.Deploy = 0
 		}
@@ -288,7 +289,9 @@ func (d *daemon) nodeOptions(pathless error) node.Options {
 	o.Readiness = d.traffic
 	if d.cluster != nil {
 		o.Cluster, o.Calls, o.Readiness = d.cluster, d.cluster, d.readiness
-		if d.handover == nil { // not needed after an upgrade, because the previous binary was up to date
+		// After an upgrade, the node need not wait for its peers' records, because the previous binary had them until a
+		// moment ago.
+		if d.handover == nil {
 			o.CatchUp = d.cluster.CatchUp
 		}
 	}

@@ -123,7 +123,8 @@ func (d *daemon) preflight(ctx context.Context, program *os.File, reply *preflig
 			reply.Version, errVersions, reply.Handover, newest, handoverVersion, control.Protocol)
 	}
 	fixed := fixedSettings(d.config)
-	// Node.* first, because the defaults of the other settings derive from those fields.
+	// Go in reverse order, so that a changed Node.* field is reported first. The defaults of the other settings are
+	// derived from those fields, and so change with them.
 	for _, field := range slices.Backward(slices.Sorted(maps.Keys(fixed))) {
 		if reply.Fixed[field] != fixed[field] {
 			return fmt.Errorf("its Config.%s is %q instead of %q, so %w", field, reply.Fixed[field], fixed[field], errFixed)

@@ -33,7 +33,8 @@ func newWorker() *cobra.Command {
 }
 
 func newProxy(s worker.Start) (worker.Server, error) {
-	slog.SetDefault(s.Log) // for package nethttp, and for the code of a program
+	// Package nethttp and the program's own code log through the default logger.
+	slog.SetDefault(s.Log)
 	spans := otlp.New(s.Log)
 	p, err := proxy.New(proxy.Options{
 		Threads: s.Threads, Filters: filters, Access: s.Access, Log: s.Log, Flight: s.Flight, Cache: s.Cache,

@@ -372,7 +372,8 @@ func (m *Monitor) nextDue(now time.Time) (t *target, wait time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.due) == 0 {
-		return nil, time.Hour // Update signals Monitor.wake
+		// Nothing is scheduled. If Update adds a target, it ends the wait through Monitor.wake.
+		return nil, time.Hour
 	}
 	if wait := m.due[0].nextProbe.Sub(now); wait > 0 {
 		return nil, wait

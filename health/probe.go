@@ -272,13 +272,15 @@ func probeHTTP(conn net.Conn, t Target) (detail string, err error) {
 		switch res.status {
 		case 429:
 			err = refusedError{err, api.Full}
-		case 503: // also the response of a server that starts, drains or is a standby
+		// A 503 does not prove overload. A server also sends it while starting, draining or acting as a standby.
+		case 503:
 			err = refusedError{err, api.Declined}
 		}
 		return "", err
 	}
-	found := bytes.Contains(res.body, []byte(t.Check.Body)) // also if the check expects no text
-	slow := found && isTimeout(res.bodyErr)                 // the rest of the body does not matter
+	found := bytes.Contains(res.body, []byte(t.Check.Body)) // always true if the check expects no text
+	// Once the expected text has arrived, a timeout while reading the rest of the body does not fail the check.
+	slow := found && isTimeout(res.bodyErr)
 	if res.bodyErr != nil && !slow {
 		return "", describeError("read body", res.bodyErr, t.Check.Timeout)
 	}

@@ -17,7 +17,8 @@ func (m *Monitor) Save() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	values := map[lb.Health][]byte{lb.Up: encode(lb.Up), lb.Down: encode(lb.Down), lb.Busy: encode(lb.Busy)}
-	text := append(make([]byte, 0, 2+26*len(m.targets)), '{') // by hand, because the daemon calls Save all the time
+	// Build the JSON by hand for speed, because the daemon calls Save very often.
+	text := append(make([]byte, 0, 2+26*len(m.targets)), '{')
 	for _, pool := range slices.Sorted(maps.Keys(m.byPool)) {
 		for _, t := range m.byPool[pool] {
 			if t.state.health == lb.Unknown {

@@ -67,7 +67,8 @@ func (m *Monitor) advance(t *target, r api.CheckResult) {
 		// it too. If this backend counted as busy, `balance: first` would replace a working writer with the standby.
 		found = lb.Up
 	case r.Refusal == api.WrongRole, isFrozen:
-		fall = 1 // a repetition would add no certainty
+		// This result is conclusive, so do not wait for further failures.
+		fall = 1
 	case t.ByRole && t.state.health == lb.Unknown && !t.passedEarlier:
 		// Count the backend as down rather than busy. A busy backend may get traffic, but no check has confirmed yet
 		// that this backend has the right role.

@@ -110,7 +110,7 @@ func freshness(o api.CacheObject) string {
 }
 
 func hits(o api.CacheObject) string {
-	if o.Hits >= 3 { // the cache counts no further
+	if o.Hits >= 3 { // the cache stops counting an object's hits at 3
 		return "3+"
 	}
 	return fmt.Sprint(o.Hits)

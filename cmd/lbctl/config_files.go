@@ -80,7 +80,8 @@ func (c *ctl) readDraft(cmd *cobra.Command, file string) (d api.Draft, err error
 			continue
 		}
 		switch err := r.read(name, locate(name, filepath.Dir(file), named.Directory)); {
-		case errors.Is(err, errTooLarge) && !named.Shared: // each node reads its own copies
+		// Without a shared configuration, each node reads the files from its own disk, so lbctl need not send them.
+		case errors.Is(err, errTooLarge) && !named.Shared:
 			c.printError("lbctl: %v, so none is sent", err)
 			return d, nil
 		case errors.Is(err, fs.ErrPermission) && c.remote == nil && slices.Contains(named.Differing, name):

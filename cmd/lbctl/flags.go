@@ -12,7 +12,7 @@ func ifMatchFlag(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	return cmd
 }
 
-// dryRunFlags adds the flags that all commands have that change the configuration.
+// dryRunFlags adds the flags that are common to all commands that change the configuration.
 func dryRunFlags(cmd *cobra.Command, a *api.ChangeOptions) *cobra.Command {
 	cmd.Flags().BoolVar(&a.DryRun, "dry-run", false, "validate and show the changes without applying them")
 	return ifMatchFlag(cmd, a)

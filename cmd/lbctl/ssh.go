@@ -55,7 +55,9 @@ func dialSSH(ctx context.Context, address string) (net.Conn, error) {
 	}
 	var messages strings.Builder
 	ssh := exec.Command("ssh", args...)
-	ssh.Stderr, ssh.WaitDelay = &messages, time.Second // with ControlPersist, another process keeps the pipes
+	// With ssh's ControlPersist option, a background process keeps the pipes open after ssh has exited. WaitDelay
+	// limits how long Wait blocks on them.
+	ssh.Stderr, ssh.WaitDelay = &messages, time.Second
 	in, errIn := ssh.StdinPipe()
 	out, errOut := ssh.StdoutPipe()
 	if err := cmp.Or(errIn, errOut, ssh.Start()); err != nil {

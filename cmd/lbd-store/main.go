@@ -62,7 +62,8 @@ func main() {
 }
 
 func run(as privilege.User) error {
-	_ = os.WriteFile("/proc/self/comm", []byte("lbd-store"), 0) // else ps shows the number of the descriptor
+	// lbd executes this binary through a descriptor, so ps would show the descriptor's number as the process name.
+	_ = os.WriteFile("/proc/self/comm", []byte("lbd-store"), 0)
 	if err := privilege.Drop(as); err != nil {
 		return err
 	}
@@ -70,7 +71,8 @@ func run(as privilege.User) error {
 	if err := lock(); err != nil {
 		return err
 	}
-	// etcd removes a file with the name of its abstract socket, and fails if the working directory is read-only.
+	// etcd treats the name of its abstract socket as a relative path, and tries to remove that file. This fails in a
+	// read-only working directory, so change to a writable one.
 	if err := os.Chdir(dataDir); err != nil {
 		return err
 	}
@@ -87,7 +89,9 @@ func run(as privilege.User) error {
 	for check := time.Tick(lockCheckEvery); ; {
 		select {
 		case <-stop:
-			e.Server.Stop() // it transfers the leadership; e.Close would also wait for the watches of clients
+			// Stop hands the leadership to another member. e.Close is not used, because it would also wait for the
+			// clients' watches to end.
+			e.Server.Stop()
 			return nil
 		case err := <-e.Err():
 			return err
@@ -108,7 +112,8 @@ func lock() error {
 	if err := unix.FcntlFlock(lockFD, unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
 		return fmt.Errorf("lock run_dir against another lbd-store: %w", err)
 	}
-	// Without the tag, the next lbd restarts this process instead of adopting it.
+	// Write the value of -tag into the lock file. If the write fails, the next lbd restarts this process instead of
+	// adopting it.
 	_ = unix.Ftruncate(lockFD, 0)
 	_, _ = unix.Pwrite(lockFD, []byte(*tag), 0)
 	return nil
@@ -132,7 +137,8 @@ func configure() (*embed.Config, error) {
 	c.EnableGRPCGateway = false
 	c.LogLevel = "warn"
 	c.AutoCompactionMode, c.AutoCompactionRetention = embed.CompactorModeRevision, "1000"
-	// The log since the last snapshot is in memory, and an entry can have more than 1 MiB.
+	// Take snapshots often. etcd keeps all log entries since the last snapshot in memory, and one entry can exceed 1
+	// MiB.
 	c.SnapshotCount, c.SnapshotCatchUpEntries = 500, 100
 	wal.SegmentSizeBytes = 8 << 20 // etcd allocates two segments in advance
 	// etcd's own check rejects membership changes for 5 s after each new connection, so lbd does the check itself.

@@ -86,7 +86,8 @@ func (e *proofError) advice() string {
 			": acme.dns must change their zone, and acme.dns.wait must exceed the time until all have it"
 	case problem.Type == acme.ProblemTypeDNS:
 		return "create A or AAAA records for the domain"
-	case e.challenge.Type == acme.ChallengeTypeTLSALPN01: // CAs report a closed port with different problem types
+	// Ignore the problem type here, because CAs differ in which type they report for a closed port.
+	case e.challenge.Type == acme.ChallengeTypeTLSALPN01:
 		return fmt.Sprintf("let the CA reach port 443 of the %s: check %s, that a listener with tls has that port, "+
 			"and that no proxy in front terminates TLS", target, check)
 	case problem.Type == acme.ProblemTypeConnection:

@@ -28,7 +28,9 @@ const (
 // txtRecord is the answer to a DNS-01 challenge.
 type txtRecord struct {
 	name, value string
-	created     bool // even if false, one of the two update methods may have created the record
+	// created is true if creating the record succeeded. The record may exist even if created is false, because one of
+	// the two update methods may have worked while the other failed.
+	created bool
 }
 
 // createRecord creates the DNS record for a challenge, and returns the record's name. Any error wraps errRecord.

@@ -155,7 +155,9 @@ func pack(message any, secret []byte) []byte {
 		err = errors.Join(json.NewEncoder(w).Encode(message), w.Close())
 	}
 	if err != nil {
-		panic("acme: " + err.Error()) // the level and the bodies of records are valid, and a buffer accepts all writes
+		// This cannot happen: the compression level is valid, records contain valid JSON, and writes to a buffer never
+		// fail.
+		panic("acme: " + err.Error())
 	}
 	return seal(b.Bytes(), secret)
 }

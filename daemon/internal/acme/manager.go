@@ -80,11 +80,12 @@ type Manager struct {
 	requests   fairshare.Queue[string] // requested domains that are waiting for admission
 	dueSince   map[string]time.Time    // since when work owned by another node has been due, by record name
 
-	mu        sync.Mutex // guards the fields below
-	config    *config.Config
-	answers   string            // digest of the challenge answers that the workers give
-	applied   map[string][]byte // the files that the workers have
-	appliedAs *filesOf          // a result known to equal applied, or nil
+	mu      sync.Mutex // guards the fields below
+	config  *config.Config
+	answers string            // digest of the challenge answers that the workers give
+	applied map[string][]byte // the files that the workers have
+	// appliedAs is a result of currentFiles that is known to hold the same files as the field applied, or nil.
+	appliedAs *filesOf
 	temporary map[string][]byte // self-signed certificates by file name
 	ordering  map[string]bool   // orders in progress, by ID
 	announced *filesOf          // the files that Changed last signalled

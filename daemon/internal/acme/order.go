@@ -23,7 +23,7 @@ type certificate struct {
 	Names     []string  `json:"names"`
 	PEM       pemText   `json:"pem"` // chain and key
 	Directory string    `json:"directory"`
-	Account   string    `json:"account"` // thumbprint
+	Account   string    `json:"account"` // thumbprint of the ACME account's key
 	NotAfter  time.Time `json:"not_after"`
 	Renew     time.Time `json:"renew"`
 	// Check is when to ask the CA again for its suggested renewal time (RFC 9773). Check is zero if the CA makes no
@@ -55,7 +55,7 @@ type window struct {
 type order struct {
 	Names     []string  `json:"names"`
 	Directory string    `json:"directory"`
-	Account   string    `json:"account,omitempty"` // thumbprint
+	Account   string    `json:"account,omitempty"` // thumbprint of the ACME account's key
 	URL       string    `json:"url,omitempty"`     // the order's URL at the CA; empty if there is none
 	Tries     int       `json:"tries,omitempty"`   // failed attempts with this URL
 	Key       string    `json:"key,omitempty"`     // the certificate's private key, in PEM
@@ -219,7 +219,8 @@ func (m *Manager) challenged() []string {
 
 // run performs the steps of RFC 8555, section 7.4.
 func (t *attempt) run(ctx context.Context) error {
-	if t.state.OnDemand && t.m.now().Sub(t.state.Admitted) >= time.Hour { // a renewal
+	// If the domain was admitted an hour or more ago, as in a renewal, check that it is still permitted.
+	if t.state.OnDemand && t.m.now().Sub(t.state.Admitted) >= time.Hour {
 		if err := permits(ctx, t.a.OnDemand, t.state.Names[0]); err != nil {
 			return err
 		}

@@ -64,7 +64,8 @@ type Controller struct {
 	saving sync.Mutex // guards saved
 	saved  *State
 
-	mu     sync.Mutex // guards the fields below, and is locked while current is replaced; never during I/O
+	// mu guards the fields below, and is also held while the field current is replaced. It is never held during I/O.
+	mu     sync.Mutex
 	table  table
 	recent map[key]time.Time // when this process last changed each entry
 	rules  rules
@@ -193,7 +194,8 @@ func (c *Controller) mergeLocked(entries []entry, now int64) {
 	if !c.table.merge(entries, now) && now < old.next {
 		return
 	}
-	if s := c.derive(now); s.next != old.next || !slices.Equal(s.entries, old.entries) { // trim may undo the merge
+	// derive trims the table, and may drop the very entries that were just merged. So check for a real change.
+	if s := c.derive(now); s.next != old.next || !slices.Equal(s.entries, old.entries) {
 		c.current.Store(s)
 		c.opts.Changed()
 		c.Wake()
@@ -218,14 +220,15 @@ func (c *Controller) derive(now int64) *State {
 	return s
 }
 
-// CatchUp merges the entries that have arrived, so that the first workers have their bans. Call it before Run.
+// CatchUp merges the entries that have arrived, so that the first workers start with the cluster's bans. Call it before
+// Run.
 func (c *Controller) CatchUp() { c.exchange() }
 
 // Wake lets Run read the records of the other nodes. It never blocks.
 func (c *Controller) Wake() {
 	select {
 	case c.wake <- struct{}{}:
-	default: // a token is already there
+	default: // a signal is already pending
 	}
 }
 
@@ -239,7 +242,9 @@ func (c *Controller) Run(ctx context.Context) {
 		c.exchange()
 		anyStopped := c.resumeRules()
 		if anyStopped || len(c.State().entries) > 0 {
-			again = pace.After(time.Second) // to notice when bans, rule stops and recentTime expire
+			// Poll, to notice when a ban expires, a stopped rule may resume, or a command becomes older than
+			// recentTime.
+			again = pace.After(time.Second)
 		}
 		select {
 		case <-ctx.Done():

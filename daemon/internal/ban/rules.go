@@ -13,8 +13,9 @@ import (
 	"github.com/cirque-lb/lb/internal/stats"
 )
 
-// A rule guesses that a client with many errors is an abuser. After a bad deploy every user looks the same. So a rule
-// that hits a large share of the active clients lifts its recent bans, and stops.
+// A rule assumes that a client with many errors is abusive. But after a bad deploy, ordinary users get many errors too.
+// So if a large share of the active clients exceed a rule, the rule lifts its recent bans and stops banning for a
+// while.
 const (
 	stopTime = sampleMinutes * time.Minute
 	// minCrowd is how many clients must exceed a rule before the rule can stop. At night, a single scanner may be the
@@ -160,7 +161,7 @@ func (c *Controller) shareHit(r *rule, samples [][]netip.Prefix, now int64) (sha
 	return share
 }
 
-// stop stops a rule, or prolongs its stop.
+// stop suspends a rule, so that it bans no more clients. If the rule is already stopped, it stays stopped for longer.
 func (c *Controller) stop(r *rule, share float64, now int64) {
 	if r.stoppedUntil <= now {
 		r.percent = int(100 * share)
@@ -170,8 +171,8 @@ func (c *Controller) stop(r *rule, share float64, now int64) {
 	r.stoppedUntil, r.offenders = now+stopTime.Milliseconds(), nil
 }
 
-// liftRecent returns the removals of the recent bans of a stopped rule. They include those of other nodes, which may
-// see too few of the clients to stop by themselves.
+// liftRecent returns entries that remove the bans that a stopped rule has recently created. This includes the bans that
+// the rule created on other nodes, because those nodes may see too few clients to stop the rule themselves.
 func (c *Controller) liftRecent(r *rule, now int64) []entry {
 	return c.removals(now, func(e entry) bool {
 		began := e.Until - r.For.Milliseconds()
@@ -179,7 +180,7 @@ func (c *Controller) liftRecent(r *rule, now int64) []entry {
 	})
 }
 
-// appendBans appends a ban for each network that has none of that kind yet.
+// appendBans appends a ban by rule r for each network, unless the network already has a ban of the same kind.
 func (c *Controller) appendBans(entries []entry, r *rule, networks []netip.Prefix, now int64) []entry {
 	for _, network := range networks {
 		e := entry{key: key{network, r.kind()}, Until: now + r.For.Milliseconds(), Reason: r.reason, By: r.Name}
@@ -192,7 +193,7 @@ func (c *Controller) appendBans(entries []entry, r *rule, networks []netip.Prefi
 	return entries
 }
 
-// resumeRules ends the stops whose time is over, and reports whether others remain.
+// resumeRules puts stopped rules back in force once their time is up, and reports whether any rule is still stopped.
 func (c *Controller) resumeRules() (anyStopped bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

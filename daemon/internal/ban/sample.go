@@ -31,7 +31,8 @@ func (s sample) add(minute int64, c stats.SampledClient, network netip.Prefix) {
 	}
 }
 
-// clients returns a sample of the clients that were active in n minutes, which end with the given one.
+// clients returns a sample of the clients that were active in the last n minutes, counting the given minute as the
+// latest.
 func (s sample) clients(minute, n int64) (all []netip.Prefix) {
 	var merged buckets
 	for m, of := range s {

@@ -104,8 +104,8 @@ func (s *Set) Judge(o Observed) {
 	}
 }
 
-// collect adds up the counts of the period, also those of nodes that have died, and selects the
-// deciding node. It returns a live node whose counts are missing, or "".
+// collect adds up all nodes' counts for the current period, including nodes that have since died, and selects the node
+// that decides. It returns the name of a live node that has published no counts for this period yet, or "".
 func (c *progress) collect(o Observed) (lacking string) {
 	c.total, c.decider = c.own, o.Self
 	for _, p := range o.Peers {
@@ -155,7 +155,9 @@ func (c *progress) judge(o Observed, lacking string, onlyStable bool) (next Deci
 		return d, "the counts of node " + lacking
 	case excess != "":
 		return d, "a clear result: " + excess
-	case 2*canary.Errors >= canary.Requests: // the stable pool fails too, so a common cause hides any difference
+	// At least half of the canary's requests fail, yet it is within the limits, so the stable pool must be failing too.
+	// A fault that affects both pools hides any difference between them, so wait.
+	case 2*canary.Errors >= canary.Requests:
 		return d, "more successful than failed requests"
 	}
 	return d.passed(p, fmt.Sprintf("%s%d of %d requests failed and the p95 latency was %s; in %s, %d of %d and %s",
@@ -186,7 +188,7 @@ func (s *Set) report(c *progress) {
 	s.events = append(s.events, lb.Event{Kind: c.Decision.Event, Subject: "canary " + c.config.Canary, Detail: detail})
 }
 
-// Configure starts the new canaries of a configuration, and removes those that it lacks.
+// Configure starts the canaries that are new in a configuration, and removes the canaries that are no longer in it.
 func (s *Set) Configure(all []*config.Promote, now time.Time) {
 	old := s.Current
 	s.Current = nil
@@ -229,7 +231,7 @@ func (s *Set) Retain(peers map[string]map[string]Decision) {
 	}
 }
 
-// Merge adopts the Decisions of another node that win over those of this one.
+// Merge takes another node's decisions, and adopts each one that wins over this node's decision for the same canary.
 func (s *Set) Merge(decisions map[string]Decision, now time.Time) {
 	for _, c := range s.Current {
 		if d, ok := decisions[c.ID]; ok {
@@ -264,8 +266,8 @@ func (s *Set) Count(counters map[string]stats.CanaryOutcomes) {
 	}
 }
 
-// Comparing reports whether a canary needs calls of Count and Judge, and whether one of them has had
-// no call of Count in its period.
+// Comparing reports whether any canary is still being compared, in which case the caller must keep calling Count and
+// Judge. uncounted is true if Count has not been called for such a canary since its current period began.
 func (s *Set) Comparing() (some, uncounted bool) {
 	for _, c := range s.Current {
 		if c.Decision.isOpen() {

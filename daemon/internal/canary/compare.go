@@ -14,9 +14,10 @@ const (
 	// deviations is half the width of a confidence interval, in standard deviations. It is more than
 	// the usual 2, because the comparison is repeated every second.
 	deviations = 3
-	// minErrors is the number of errors from which the normal approximation is usable.
+	// minErrors is the smallest number of errors for which the normal approximation is usable.
 	minErrors = 5
-	// minSlower is the smallest difference of latencies that counts. Another rack can cause less.
+	// minSlower is the smallest latency difference that counts against a canary. A smaller difference may only mean
+	// that the canary runs in another rack.
 	minSlower = time.Millisecond
 	// minTail is how many requests must lie above a quantile before it is trusted in the middle of a step. The first
 	// requests to a new process are slow.

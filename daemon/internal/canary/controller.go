@@ -42,7 +42,8 @@ type Options struct {
 	View     func() View
 	Outcomes func() map[string]stats.CanaryOutcomes // totals of all workers; it may wait for them
 	Event    func(lb.Event)
-	Changed  func() // after a change of State that workers or the status need; it must not block
+	// Changed is called when State changes in a way that affects the workers or the status. It must not block.
+	Changed func()
 }
 
 // View is the current state of the node.
@@ -71,8 +72,8 @@ type State struct {
 	Unsaved error // the error from the last attempt to save the set
 }
 
-// NewController reads the saved canaries, so that the first workers have their shares. If the file
-// is damaged, it returns a warning.
+// NewController reads the saved canaries, so that the first workers start with each canary's saved share of the
+// traffic. If the file is damaged, it returns a warning.
 func NewController(first *config.Config, o Options) (c *Controller, warning string) {
 	c = &Controller{opts: o, started: o.Now(), wake: make(chan struct{}, 1)}
 	warning = o.DataDir.Load(canariesFile, &c.set)
@@ -85,7 +86,8 @@ func NewController(first *config.Config, o Options) (c *Controller, warning stri
 	return c, warning
 }
 
-// CatchUp merges the decisions that have arrived, so that the first workers have their shares.
+// CatchUp merges the decisions that have arrived, so that the first workers start with each canary's current share of
+// the traffic.
 func (c *Controller) CatchUp() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,7 +104,7 @@ func (c *Controller) State() *State { return c.current.Load() }
 func (c *Controller) Wake() {
 	select {
 	case c.wake <- struct{}{}:
-	default: // a token is already there
+	default: // a signal is already pending
 	}
 }
 
@@ -136,13 +138,17 @@ func (c *Controller) Update(change func(*Set)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	view, peers := c.opts.View(), c.peerDecisions()
-	retaining := peers // unless the configuration is shared, a canary may be missing on this node only
+	// If each node has its own configuration file, a canary may have been removed on this node only. So retain the
+	// canaries that peers still have. With a shared configuration, all nodes remove a canary together.
+	retaining := peers
 	if view.Shared {
 		retaining = nil
 	}
 	c.set.Retain(retaining)
 	c.set.Configure(view.Config.Canaries(), c.opts.Now())
-	c.set.Retain(retaining) // the next process configures its canaries before it has met a peer
+	// Call Retain again to mark the canaries that Configure has just removed. The marks must be saved, because the next
+	// process configures its canaries before it has heard from any peer.
+	c.set.Retain(retaining)
 	for _, decisions := range peers {
 		c.set.Merge(decisions, c.opts.Now())
 	}

@@ -55,7 +55,7 @@ func (d Decision) merge(o Decision) Decision {
 	case oHasAll:
 		return o
 	}
-	// Each decision has missed a rollback.
+	// Each of the two decisions was made without knowing of a rollback that the other one lists.
 	if cmp.Or(cmp.Compare(o.rollbacks(), d.rollbacks()), o.Compare(d)) > 0 {
 		d = o
 	}
@@ -72,8 +72,8 @@ func lastRollbacks(all []int64) []int64 {
 	return all[max(0, len(all)-maxRollbacks):]
 }
 
-// rolledBack returns the decision as a new rollback. Its identity is the time, so that the newest ones stay in
-// the list, plus a random part, so that it differs between nodes.
+// rolledBack returns a copy of d that is a new rollback. The rollback's ID is based on the time, so that the newest IDs
+// stay when Rollbacks is truncated. A random amount is added, so that different nodes choose different IDs.
 func (d Decision) rolledBack(now time.Time) Decision {
 	id := slices.Max(append([]int64{now.UnixNano()}, d.Rollbacks...)) + 1 + rand.Int64N(1e9)
 	d.State, d.Rollbacks = api.CanaryRolledBack, lastRollbacks(append(slices.Clone(d.Rollbacks), id))
@@ -84,8 +84,8 @@ func (d Decision) equal(o Decision) bool {
 	return d.Compare(o) == 0 && slices.Equal(d.Rollbacks, o.Rollbacks)
 }
 
-// Compare orders the decisions that follow the same rollbacks, without clocks. Within a run, a rollback wins
-// over all other decisions, and an operator wins over a step.
+// Compare orders two decisions that know of the same rollbacks. It does not depend on clocks. Within a run, a rollback
+// wins over all other decisions, and an operator wins over a step.
 func (d Decision) Compare(o Decision) int {
 	return cmp.Or(cmp.Compare(d.Run, o.Run), cmp.Compare(d.rollbacks(), o.rollbacks()),
 		cmp.Compare(d.Commands, o.Commands), cmp.Compare(d.Periods, o.Periods), cmp.Compare(o.Step, d.Step),
@@ -113,8 +113,8 @@ func (d Decision) share(p *config.Promote) float64 {
 	return 0
 }
 
-// passed returns the decision after a period within the limits. A paused canary only begins a new
-// period, so that hours of good results do not hide new errors.
+// passed returns the next decision for a canary that has stayed within its limits for a whole period. A paused canary
+// only begins a new period, so that hours of good results do not hide new errors.
 func (d Decision) passed(p *config.Promote, reason string) Decision {
 	d.Periods++
 	if d.State == api.CanaryPaused {
@@ -153,7 +153,9 @@ func (d Decision) commanded(action, by string, now time.Time) (Decision, error) 
 	case "promote":
 		next.State = api.CanaryPromoted
 		next.Run += uint64(d.rollbacks())
-	case "rollback": // also a repeated one, because another part of the cluster may have restarted the canary
+	// Record a new rollback even if the canary is already rolled back here, because another part of the cluster may
+	// have restarted it.
+	case "rollback":
 		return next.rolledBack(now), nil
 	case "restart":
 		next = start(d.Run+1, d.Rollbacks)

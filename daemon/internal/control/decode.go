@@ -52,7 +52,9 @@ func (s *elementSizes) add(t reflect.Type, depth int) (indirect int) {
 		s[depth].object = max(s[depth].object, int(t.Key().Size())+element(depth+1))
 	case reflect.Struct:
 		for f := range t.Fields() {
-			if f.Anonymous { // its fields are members of this object, unless its tag gives it a JSON name
+			// JSON treats the fields of an embedded struct as members of the outer object, unless a tag gives the
+			// struct a name. Allow for both cases.
+			if f.Anonymous {
 				s.add(f.Type, depth)
 			}
 			if f.Anonymous || f.IsExported() {

@@ -77,7 +77,7 @@ type HelloReply struct {
 	Datagrams  []DatagramSockets `json:"datagrams,omitempty"`
 	Access     bool              `json:"access"`               // it writes an access log
 	Flight     int               `json:"flight,omitempty"`     // descriptor of the flight recorder
-	Crash      int               `json:"crash,omitempty"`      // descriptor of the start log, which receives crashes
+	Crash      int               `json:"crash,omitempty"`      // descriptor of the start log, where crash output goes
 	Cache      int               `json:"cache,omitempty"`      // descriptor of the cache's memory
 	Disks      string            `json:"disks,omitempty"`      // the cache disks' timeouts, as in DisksVariable
 	Limits     int               `json:"limits,omitempty"`     // descriptor of the memory for limits

@@ -75,7 +75,8 @@ func (h *HelloReply) check() error {
 	case len(h.Version) > maxName:
 		return fmt.Errorf("%w: a version of %d bytes", ErrInvalid, len(h.Version))
 	case !Supports(h.Protocol):
-		return nil // the other fields may have another meaning
+		// Do not check the other fields, because they may mean something else in an unsupported protocol version.
+		return nil
 	case h.Processes < 1 || h.Processes > maxProcesses || h.Threads < 1 || h.Threads > maxThreads:
 		return fmt.Errorf("%w: %d processes of %d threads", ErrInvalid, h.Processes, h.Threads)
 	case len(h.Datagrams) > maxDatagrams:
@@ -88,7 +89,7 @@ func (h *HelloReply) check() error {
 		}
 	}
 	for _, s := range h.Datagrams {
-		// The supervisor binds further sockets to Actual, with its privileges.
+		// Verify s.Actual, because the supervisor will use its privileges to bind more sockets to that address.
 		if !BoundFor(s.Bind, s.Actual) || len(s.Numbers) > h.Threads {
 			return fmt.Errorf("%w: %d UDP sockets on %s for %s", ErrInvalid, len(s.Numbers), s.Actual, s.Bind)
 		}

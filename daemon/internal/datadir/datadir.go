@@ -274,7 +274,7 @@ func (s Dir) OwnSeed() (seed [16]byte, warnings []string) {
 	return seed, warnings
 }
 
-// Drained returns the listeners whose sockets stay closed during a change.
+// Drained returns the names of the drained listeners. A configuration change must not reopen their sockets.
 func (o Overrides) Drained() (names []string) {
 	for name := range o.Listeners {
 		names = append(names, name)

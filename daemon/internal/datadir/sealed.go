@@ -19,7 +19,8 @@ import (
 // write replaces.
 const sealPrefix = "cirque-state " + format + " sha256:"
 
-// format is the version of all files in the data directory. A change that another build would misread raises it.
+// format is the version of all files in the data directory. Increase it whenever the files change in a way that another
+// build would misread.
 const format = "2"
 
 // CheckFormat returns an error if a build with another format has written the directory. Call it
@@ -33,7 +34,9 @@ func (s Dir) CheckFormat() error {
 			continue
 		}
 		if found == format {
-			return nil // a different number in the other file is damage
+			// One file with the right format is enough. If the other file names a different format, it counts as
+			// damaged.
+			return nil
 		}
 		other = fmt.Errorf("the data directory %s has format %s, but this lbd reads format %s; "+
 			"start the lbd that wrote it, or move the directory away to begin without its state", s.Path, found, format)
@@ -70,7 +73,8 @@ func writeSealedJSON(path string, body []byte) error {
 		err = syncDir(filepath.Dir(path))
 	}
 	if err != nil {
-		// The write failed, so the next start must not find the new file.
+		// The new file is in place, but the caller will be told that the write failed. Undo the rename, so that the
+		// next start does not find the new content.
 		if before == nil {
 			return errors.Join(err, os.Remove(path))
 		}

@@ -273,7 +273,8 @@ func (s *Set) Found(d config.Discovery) []config.Backend {
 	return s.recalledFor(d)
 }
 
-// recalledFor returns the saved answer of a source, unless it is no longer permitted. Call it with mu held.
+// recalledFor returns the answer that an earlier process saved for a source. It returns nil if the source is not a file
+// and the answer contains anything other than IP addresses; see onlyAddresses. Call it with mu held.
 func (s *Set) recalledFor(d config.Discovery) []config.Backend {
 	found := s.recalled[d.String()]
 	if d.File == "" && onlyAddresses(Answer{Backends: found}).Skipped != nil {

@@ -272,7 +272,8 @@ func (m *Manager) connect() {
 	var err error
 	secrets, endpoints := m.opts.Cluster.StoreSecrets(), m.endpoints()
 	if m.credentials.name != m.saved.Store.name() || !reflect.DeepEqual(secrets, m.secrets) {
-		m.connection = connection{secrets: secrets, noQuorum: errNotProbed} // show closes the old clients
+		// publishView will close the old clients.
+		m.connection = connection{secrets: secrets, noQuorum: errNotProbed}
 		m.credentials, err = newCredentials(m.saved.Store, secrets)
 	}
 	switch {

@@ -170,7 +170,9 @@ func (m *Manager) resume() {
 	args := []string{"-mode", "resume"}
 	if self, _ := m.saved.Roster.find(m.saved.Member); self.Learner && !self.Started {
 		if m.noQuorum != nil {
-			return // the roster may be stale, and the member may already be a voter
+			// Without a quorum, the roster cannot be refreshed. It may still list the member as a new learner when the
+			// member is already a voter, so wait.
+			return
 		}
 		var all []string
 		for _, b := range m.saved.Roster.Members {

@@ -122,7 +122,8 @@ func (l launch) open(program *os.File) (files []*os.File, err error) {
 	keep := func(f *os.File, failed error) {
 		files, err = append(files, f), errors.Join(err, failed)
 	}
-	_ = os.Rename(logPath(l.runDir), logPath(l.runDir)+".1") // the first process has no predecessor
+	// Keep the previous process's log. The error is ignored, because there is no such log at the first start.
+	_ = os.Rename(logPath(l.runDir), logPath(l.runDir)+".1")
 	keep(os.OpenFile(logPath(l.runDir), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600))
 	if program != nil {
 		keep(program, nil)

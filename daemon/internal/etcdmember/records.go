@@ -203,7 +203,8 @@ func (m *Manager) nodeOf(b member) record {
 // publish gossips this node's record if the record has changed. While there is no store, nodes publish no record.
 func (m *Manager) publish() {
 	if !m.saved.Store.exists() && !m.claim.exists() {
-		_ = topic.Withdraw(m.opts.Cluster) // only a large record can fail
+		// Ignore the error. Publishing fails only if a record is too large, and a withdrawal has no content.
+		_ = topic.Withdraw(m.opts.Cluster)
 		return
 	}
 	r := record{

@@ -63,7 +63,7 @@ func NewPolicy(c *config.Config, file string) *Policy {
 	secrets := append(c.SecretFiles(), "/proc", "/sys", "/dev", "/etc/shadow", "/etc/ssl/private")
 	if info, err := os.Stat(file); err == nil && !info.IsDir() {
 		secrets = append(secrets, filepath.Base(file))
-	} else if program, err := os.Executable(); err == nil { // the configuration is compiled into it
+	} else if program, err := os.Executable(); err == nil { // the binary holds the configuration
 		secrets = append(secrets, program)
 	}
 	for _, name := range secrets {
@@ -191,7 +191,7 @@ func isBelow(path string, dirs map[string]bool) bool {
 	return false
 }
 
-// Safe returns those of the grants that are current, and expose no secret.
+// Safe returns the grants whose directories are still at their paths and expose no secret.
 func (s Survey) Safe(grants []Grant) []Grant {
 	return slices.DeleteFunc(Current(grants), func(g Grant) bool { return s.policy != nil && s.policy.exposes(g.Path) != "" })
 }

@@ -100,7 +100,9 @@ func (c adminHandler) Restore(ctx context.Context, b admin.Backup, a api.ChangeO
 			}
 			if p.name == "config" {
 				done = result
-				how.Match = "" // Match named the generation that this change replaced
+				// The restore has just replaced the generation that Match names, so the remaining parts must not check
+				// it.
+				how.Match = ""
 			}
 		}
 		if a.DryRun {

@@ -44,7 +44,8 @@ func explainBackend(
 	at := -1
 	all := backendsIn(id.Pool, s, stats, reports)
 	for i, b := range all {
-		if b.ID == name || b.Name != "" && b.Name == id.Address { // a name stands for its first address
+		// If the operator gave a host name, explain the first backend that the name resolves to.
+		if b.ID == name || b.Name != "" && b.Name == id.Address {
 			out.Backend, at, id.Address = b, i, b.Address
 			break
 		}

@@ -131,7 +131,8 @@ func (c adminHandler) CommandCanary(ctx context.Context, o api.CanaryCommand, a 
 
 // RenewCertificate orders a new certificate, and returns at once.
 func (c adminHandler) RenewCertificate(ctx context.Context, o admin.CertificateRequest, _ api.ChangeOptions) error {
-	if err := c.parts.Node.AwaitServing(ctx); err != nil { // a command may follow an upgrade at once
+	// Wait for the first configuration, because the command may arrive right after an upgrade.
+	if err := c.parts.Node.AwaitServing(ctx); err != nil {
 		return apiError(err)
 	}
 	found, err := c.parts.Certificates.Renew(o.Name)

@@ -60,7 +60,8 @@ func RecordProblems(ctx context.Context, p Parts, o admin.Options) {
 			p.Timeline.clusterProblems.Store(&inSum)
 			pause = 1 + len(peers)/peersPerStep
 		}
-		if ctx.Err() != nil { // the parts of the node are stopping, which is no problem
+		// lbd is stopping. Do not report the parts that have already shut down as problems.
+		if ctx.Err() != nil {
 			return
 		}
 		for _, e := range tracker.Update(p.Now(), c.watchedProblems(status)) {
@@ -114,7 +115,8 @@ func (r *Timeline) RecordChanges(ctx context.Context, n *node.Node) {
 		}
 		events, more = n.Events(after)
 		text := lastChange(events)
-		if text == "" || n.Turn() != nil { // Turn waits for the node's loop, so the change is published afterwards
+		// Turn waits for one iteration of the node's loop. After that, the snapshot is sure to include the change.
+		if text == "" || n.Turn() != nil {
 			continue
 		}
 		now := n.Snapshot().Config

@@ -114,7 +114,8 @@ func (e *explanation) fromThisNode(source netip.Addr) bool {
 
 // serviceAt returns the TCP service at the address of a URL, or nil.
 func (e *explanation) serviceAt(host string, port uint16) (found *config.Service) {
-	address, _ := netip.ParseAddr(host) // a name matches no service
+	// If host is a name instead of an IP address, the result is the zero Addr, which matches no service.
+	address, _ := netip.ParseAddr(host)
 	for _, v := range e.s.Config.Services {
 		if v.Bind.Addr() == address.Unmap() && v.Bind.HasPort(port) && v.Transport() == lb.TCP && (found == nil || v.Bind.Port() != 0) {
 			found = v

@@ -233,7 +233,8 @@ func sourcesOf(s *node.Snapshot) []admin.Source {
 	for _, src := range s.Sources {
 		one := admin.Source{Name: src.Name, Pools: of[src.Name], Backends: src.Backends, Answered: src.Answered, Failing: src.Failing}
 		if one.Pools == nil {
-			one.Pools = []string{} // a change in progress added the source
+			// No running pool uses this source. It was added by a configuration change that is still in progress.
+			one.Pools = []string{}
 		}
 		if src.Err != nil {
 			one.Error = api.Public(src.Err)

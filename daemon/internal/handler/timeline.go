@@ -271,7 +271,8 @@ func totalsOf(r Reading) totals {
 	}
 	for _, x := range r.stats.Samples {
 		listener := x.Label("listener")
-		if strings.HasPrefix(listener, "(") { // requests of other nodes
+		// Skip the internal listeners that serve other nodes. Their names are in parentheses.
+		if strings.HasPrefix(listener, "(") {
 			continue
 		}
 		switch x.Name {

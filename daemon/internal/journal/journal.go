@@ -20,8 +20,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// New makes a logger that writes to w, one line per record. If the reader of w stalls, it delays one caller
-// by 0.1 s, keeps 1024 lines, and drops further ones.
+// New makes a logger that writes to w, one line per record. If the program that reads from w stalls, one logging call
+// blocks for 0.1 s. The logger then buffers up to 1024 lines, and drops the rest.
 func New(w *os.File, level slog.Leveler) *slog.Logger {
 	o := &slog.HandlerOptions{Level: level, ReplaceAttr: public}
 	h, q := handler{}, new(queue)
@@ -39,7 +39,7 @@ func Print(w *os.File, level slog.Level, text string) {
 	}
 }
 
-// public replaces an error by its text without values of the configuration.
+// public replaces an error attribute with the error's text, leaving out any values quoted from the configuration.
 func public(_ []string, a slog.Attr) slog.Attr {
 	if err, is := a.Value.Any().(error); is && err != nil {
 		a.Value = slog.StringValue(api.Public(err))

@@ -10,7 +10,8 @@ import (
 
 const (
 	maxQueued = 1024
-	// A caller waits for its line, so that the last one before an exit is not lost, but only for maxWait.
+	// maxWait limits how long a logging call waits until its line is written. The call waits so that a line logged just
+	// before the process exits is not lost.
 	maxWait = 100 * time.Millisecond
 )
 

@@ -6,8 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CongestionControl returns the algorithm for a listener's congestion_control. "auto" is BBR, which keeps its rate on
-// a link with random loss, or else the default of the host. Another name fails unless this process may use it.
+// CongestionControl returns the algorithm that a listener's congestion_control setting selects. The value "auto"
+// selects BBR if that is available, because BBR keeps its rate on a link with random loss. Without BBR, it selects the
+// host's default. Any other value is an error unless this process may use the algorithm of that name.
 func CongestionControl(name string) (string, error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -32,9 +32,8 @@ type Endpoint struct {
 	Datagrams bool // UDP, else TCP
 }
 
-// Group is a bound address: a SO_REUSEPORT group with one socket per slot. The kernel keeps
-// the sockets of a group in the order of slots, which the program of steering.go
-// depends on, so sockets are added and removed at the end.
+// Group is a bound address: a SO_REUSEPORT group with one socket per slot. The BPF program in steering.go relies on the
+// kernel listing the sockets in slot order. To preserve that order, sockets are added and removed only at the end.
 type Group struct {
 	Name   netip.AddrPort // as configured
 	Actual netip.AddrPort // with the assigned port if the configured one is 0
@@ -50,10 +49,9 @@ type Group struct {
 	byQueue []unix.SockFilter // the last queueProgram that Steer tried to attach
 }
 
-// Open binds one socket per slot, without listening. The first one is bound without
-// SO_REUSEPORT, because that option would hide another program on the port: a second lbd of
-// the same user would receive half of the connections. ours are the inodes of sockets that
-// may overlap, because they belong to this node.
+// Open binds one socket per slot, without listening. The first one is bound without SO_REUSEPORT, because that option
+// would hide another program on the port: a second lbd of the same user would receive half of the connections. The
+// argument `ours` holds the inodes of this node's own sockets, whose addresses are allowed to overlap with the new one.
 func Open(name netip.AddrPort, slots int, ours map[uint64]bool) (*Group, error) {
 	g := &Group{Name: name, Actual: name}
 	first, err := bindFirst(Endpoint{Bind: name}, ours)
@@ -91,7 +89,7 @@ func (g *Group) Grow(slots int) error {
 	return nil
 }
 
-// Listen calls listen(2) on the sockets of slot from and all later slots.
+// Listen calls listen(2) on the sockets in g.FDs[from:].
 func (g *Group) Listen(from int) error {
 	for _, fd := range g.FDs[from:] {
 		if err := unix.Listen(fd, Backlog); err != nil {
@@ -101,10 +99,10 @@ func (g *Group) Listen(from int) error {
 	return nil
 }
 
-// Repair makes the sockets of the first slots listen again, and reports whether any had stopped.
-// shutdown(2) in one process stops a socket for all. The kernel then reorders the group, so Repair
-// restarts the later sockets as well, which resets the connections in their queues. The caller
-// must call Steer again.
+// Repair makes the sockets in g.FDs[:slots] listen again, and reports whether any had stopped. If one process calls
+// shutdown(2) on a shared socket, the socket stops listening in all processes. The kernel then reorders the group, so
+// Repair restarts the later sockets as well, which resets the connections in their queues. The caller must call Steer
+// again.
 func (g *Group) Repair(slots int) (stopped bool, err error) {
 	fds := g.FDs[:min(slots, len(g.FDs))]
 	from := slices.IndexFunc(fds, func(fd int) bool {
@@ -114,13 +112,15 @@ func (g *Group) Repair(slots int) (stopped bool, err error) {
 	if from < 0 {
 		return false, nil
 	}
-	g.Live = nil // the kernel drops the program with the last socket
+	// The steering program must be attached again, because the kernel drops it when the group's last socket stops.
+	g.Live = nil
 	for _, fd := range fds[from:] {
 		disconnect(fd)
 	}
 	_, address := sockaddr(g.Actual)
 	for _, fd := range fds[from:] {
-		// Another process may have cleared the option, and shutdown(2) frees a port that the kernel chose.
+		// Set SO_REUSEPORT again, because another process may have cleared it. Bind again too, because shutdown(2)
+		// releases the port if the kernel had chosen it.
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
 		_ = unix.Bind(fd, address)
 		err = cmp.Or(err, unix.Listen(fd, Backlog))
@@ -131,8 +131,9 @@ func (g *Group) Repair(slots int) (stopped bool, err error) {
 	return true, nil
 }
 
-// disconnect closes a TCP socket in any state, by a connect(2) to AF_UNSPEC. shutdown(2) would mark
-// a closed socket, and its later connections would inherit the mark and read nothing.
+// disconnect puts a TCP socket into the closed state, whatever state it is in, by calling connect(2) with AF_UNSPEC.
+// shutdown(2) would not do. If the socket is already closed, shutdown(2) flags it as shut down. Connections accepted
+// later would inherit that flag, and could read nothing.
 func disconnect(fd int) {
 	to := unix.RawSockaddr{Family: unix.AF_UNSPEC}
 	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&to)), unsafe.Sizeof(to)) // listen(2) reports a failure
@@ -144,7 +145,7 @@ func (g *Group) Shrink(slots int) {
 		last := len(g.FDs) - 1
 		unix.Close(g.FDs[last])
 		g.FDs = g.FDs[:last]
-		g.Live = nil // the program in the kernel belongs to another group size
+		g.Live = nil // the attached steering program was built for a different number of slots
 	}
 }
 
@@ -155,14 +156,15 @@ func (g *Group) Close() { g.Shrink(0) }
 func bindFirst(name Endpoint, ours map[uint64]bool) (int, error) {
 	fd, err := BindSocket(name, false)
 	if errors.Is(err, unix.EADDRINUSE) && onlyOurs(name, ours) {
-		// The node's own [::]:80 prevents a bind of 192.0.2.1:80 without SO_REUSEPORT.
+		// Only this node's own sockets are in the way, so retry with SO_REUSEPORT. For example, a listener on [::]:80
+		// prevents binding 192.0.2.1:80 without that option.
 		fd, err = BindSocket(name, true)
 	}
 	if err != nil {
 		return -1, ExplainBind(name, err)
 	}
-	// A bound socket can join the group later. It keeps the port reserved, unlike a test
-	// socket that is closed again.
+	// The port is free, so turn this socket into the group's first member; SO_REUSEPORT can be set after the bind.
+	// Closing the socket and binding a new one would leave the port unreserved for a moment.
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1); err != nil {
 		unix.Close(fd)
 		return -1, fmt.Errorf("share %s between slots: %w", name.Bind, err)

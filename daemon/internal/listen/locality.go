@@ -42,7 +42,9 @@ type Queue struct {
 // ReadHost returns the topology of this host. It omits what it cannot read.
 func ReadHost() Host {
 	var set unix.CPUSet
-	if unix.SchedGetaffinity(0, &set) != nil { // ask for this thread: the main thread may have kept the CPUs of a worker that it started
+	// Read the affinity of the calling thread instead of the main thread. If the main thread has started a worker, it
+	// may still be restricted to that worker's CPUs.
+	if unix.SchedGetaffinity(0, &set) != nil {
 		return Host{}
 	}
 	return read(os.DirFS("/sys"), set.IsSet, hashTable)
@@ -72,7 +74,8 @@ func read(sys fs.FS, permitted func(cpu int) bool, table func(name string) []uin
 	return h
 }
 
-// evenQueues returns the queues in a hash table, or nil if one has over an eighth more entries than another.
+// evenQueues returns the distinct receive queues in an interface's hash table. It returns nil if the table is uneven,
+// that is, if one queue has over 12.5 % more entries than another.
 func evenQueues(table []uint32) []uint32 {
 	entries := map[uint32]int{}
 	for _, queue := range table {
@@ -90,8 +93,8 @@ func evenQueues(table []uint32) []uint32 {
 
 // queues describes the queues of an interface. It returns nil if RPS moves their packets to other CPUs.
 //
-// Sysfs does not name the interrupt of a queue. Drivers set the CPUs of the transmit queue with the same number to
-// those of that interrupt.
+// Sysfs does not say which interrupt, and so which CPUs, a receive queue uses. But drivers assign the same CPUs to the
+// transmit queue with the same number, so the function reads that queue's xps_cpus instead.
 func (h Host) queues(sys fs.FS, dir string, numbers []uint32) (all []Queue) {
 	for _, n := range numbers {
 		if len(parseMask(text(sys, fmt.Sprintf("%s/queues/rx-%d/rps_cpus", dir, n)))) > 0 {

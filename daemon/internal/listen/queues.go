@@ -6,8 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// queueProgram returns a classic BPF program that selects the slot by the receive queue of the SYN, or nil if there is
-// no interface for it. A thread then gets the packets of its clients from few CPUs.
+// queueProgram returns a classic BPF program that selects the slot according to the receive queue on which the SYN
+// arrived. Each thread then gets its clients' packets from only a few CPUs. The result is nil if no interface is
+// suitable.
 //
 // Of q queues, the one at position p selects slot (p*slots + random%slots) / q. So each queue has a range of slots, and
 // all slots get the same share, whatever the two numbers are. The kernel's hash decides for other interfaces and queues.
@@ -17,7 +18,7 @@ func queueProgram(interfaces []Interface, slots int) (program []unix.SockFilter)
 		block := []unix.SockFilter{{Code: load, K: random}, {Code: modulo, K: uint32(slots)}, {Code: copyToX}, {Code: load, K: queue}}
 		for p, q := range in.Queues {
 			block = append(block,
-				// The kernel adds 1, because 0 means that the driver recorded no queue.
+				// The kernel reports the queue number plus 1, and uses 0 if the driver recorded no queue.
 				unix.SockFilter{Code: equal, Jf: 4, K: uint32(q.Number + 1)},
 				unix.SockFilter{Code: loadConstant, K: uint32(p * slots)},
 				unix.SockFilter{Code: addX},

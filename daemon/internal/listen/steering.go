@@ -21,7 +21,8 @@ func (g *Group) Steer(live []bool, interfaces []Interface) error {
 	if len(g.FDs) == 0 || slices.Equal(live, g.Live) && slices.Equal(byQueue, g.byQueue) {
 		return nil
 	}
-	g.ByQueue = byQueue != nil && attach(g.FDs[0], byQueue) == nil // the program may exceed net.core.optmem_max
+	// Attaching fails if the program exceeds net.core.optmem_max. The cases below then steer without it.
+	g.ByQueue = byQueue != nil && attach(g.FDs[0], byQueue) == nil
 	switch {
 	case g.ByQueue:
 	case !slices.Contains(live, false) || !slices.Contains(live, true):

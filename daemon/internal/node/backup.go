@@ -71,7 +71,9 @@ func (n *Node) RestoreOverrides(ctx context.Context, from BackupOverrides, a api
 	if err != nil && !errors.Is(err, datadir.ErrHanging) || a.DryRun {
 		return err
 	}
-	unsaved := err // a hanging disk has not kept the drains from taking effect, so the other overrides must follow
+	// If the disk hangs, the listener drains have still taken effect. So restore the other overrides too, and report
+	// the error afterwards.
+	unsaved := err
 	n.canaries.Update(func(set *canary.Set) { set.Merge(from.Canaries, n.opts.Now()) })
 	receipt, err := n.backends.Restore(from.Backends, a.By)
 	if err != nil {

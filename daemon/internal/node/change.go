@@ -338,7 +338,8 @@ func (lc *Lifecycle) build(ctx context.Context, now running, e edit) (then runni
 	switch {
 	case !rereads && sameSet && then.file == last.file && then.listed.NamesFilesLike(last.listed):
 		then = lc.withFilesOf(then, last)
-	case rereads && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner: // the review will check all files
+	// Read the files without holding back harmful ones, because the review will check all of them.
+	case rereads && e.Force, then.owner == datadir.OwnedFile && last.owner != then.owner:
 		then = lc.readFiles(then, last, nil)
 	default:
 		then, _ = lc.withFiles(then, last)
@@ -441,7 +442,8 @@ func (e edit) event(then running) lb.Event {
 // received the error.
 func (lc *Lifecycle) rejected(e edit, err error) {
 	if e.follows {
-		return // the status shows the failure as drift
+		// This node has failed to apply a revision from the cluster. The status already shows that; see api.Drift.
+		return
 	}
 	lc.host.event(lb.Event{Kind: "config.rejected", Subject: e.action, Detail: api.Public(err)})
 	if e.action != reloadAction || e.DryRun {

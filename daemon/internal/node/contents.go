@@ -86,7 +86,9 @@ func (lc *Lifecycle) readFiles(r, last running, refused map[string]string) runni
 			return text, err
 		}})
 	for name, text := range fresh {
-		if text == nil || !bytes.Equal(text, contents[name]) { // the workers keep the previous content
+		// The file was unreadable or rejected, so the workers keep its previous content. Drop its stamp, so that the
+		// file is read again next time.
+		if text == nil || !bytes.Equal(text, contents[name]) {
 			delete(r.stamps, name)
 		}
 	}

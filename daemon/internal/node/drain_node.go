@@ -78,7 +78,8 @@ func (n *Node) tickNodeDrain() bool {
 	if !n.expire(&d.drain) {
 		return false
 	}
-	n.pinned.examineSoon() // the examination ends the remaining NAT flows
+	// The drain is overdue, so the next call of examine will end the remaining NAT flows.
+	n.pinned.examineSoon()
 	return true
 }
 

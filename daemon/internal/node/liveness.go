@@ -22,7 +22,9 @@ func (l *liveness) observe(sockets []steering.SteeredBind, now time.Time) {
 	switch {
 	case live > 0 && !sockets[0].Unattended:
 		*l = liveness{}
-	case live > 0 && !l.unattended: // applies at startup too, so that a restart moves no traffic
+	// There are live slots, but no thread accepts on them. Start the grace period. This also happens at startup, so
+	// that a restart moves no traffic to other nodes.
+	case live > 0 && !l.unattended:
 		*l = liveness{goneSince: now, unattended: true}
 	case l.goneSince.IsZero():
 		l.goneSince = now

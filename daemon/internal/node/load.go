@@ -65,7 +65,9 @@ func Load(o Origin) (_ *State, err error) {
 		dir = s.config.Node.DataDir
 	} else {
 		dir = config.DataDirOf(s.source.settings)
-		if len(datadir.Dir{Path: dir}.List()) == 0 { // no generation has run, and dir may even be the wrong directory
+		// The file is invalid, and there is no saved generation to fall back on. Return before opening dir, which came
+		// from the invalid file and so may be the wrong directory.
+		if len(datadir.Dir{Path: dir}.List()) == 0 {
 			return nil, s.rejected
 		}
 	}
@@ -206,7 +208,8 @@ func (s *State) checkEdit() error {
 	}
 	last, err := s.currentSource().parse(s.origin.Filters, nil)
 	if err != nil {
-		return nil // there is nothing better to start with
+		// The last generation does not parse, so accept the file: there is nothing to fall back on.
+		return nil
 	}
 	if refused != nil {
 		s.refused = s.source.settings

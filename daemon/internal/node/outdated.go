@@ -74,7 +74,8 @@ func (n *Node) compareWithPeers(peers map[string]ConfigStatus) {
 	}
 	until := c.holdUntil
 	if slices.ContainsFunc(n.opts.Cluster.Peers(), func(p api.Peer) bool { return serves(p) && peers[p.Name].Runs.IsZero() }) {
-		until = until.Add(storeTime) // this peer does not gossip its revision, so wait for the store
+		// A serving peer reports its revision only through the store, so allow extra time to read the store.
+		until = until.Add(storeTime)
 	}
 	waits := unsure && now.Before(until) || c.outdated != "" && slices.ContainsFunc(n.opts.Cluster.Peers(), serves)
 	if !waits {

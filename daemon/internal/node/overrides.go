@@ -80,7 +80,8 @@ func (n *Node) awaitOverrides(ctx context.Context) error {
 	switch {
 	case lacking == nil:
 		return nil
-	case !errors.Is(ctx.Err(), context.DeadlineExceeded): // an upgrade replaces the supervisor, for example
+	// The wait did not time out but was cancelled, for example because an upgrade is replacing the supervisor.
+	case !errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return errOverrideUnconfirmed
 	}
 	return fail(Late, "repeat the command to wait again; lbd replaces a worker that does not respond for 30 s",

@@ -124,7 +124,8 @@ func (n *Node) examine(epochs []steering.Epoch) {
 			if err != nil {
 				s.due = true
 				n.log.Debug("list connections", "err", err)
-				return // with nothing published, other nodes keep the old epochs
+				// It is safe to publish nothing, because the other nodes then keep the old epochs.
+				return
 			}
 			n.publishPinnedFlows(epochs, found, began)
 			s.rebalance(epochs, found, began)

@@ -87,7 +87,9 @@ func (n *Node) observe() plan.Observed {
 	}
 	now := n.fastpath()
 	if now.Forwards() != n.observed.fastpath.Forwards() {
-		n.datapath.force = true // enforcement of protect moves between XDP and the sockets
+		// XDP has been attached or lost. The `protect` settings are enforced by XDP if it is attached, and on the
+		// sockets if not, so they must be applied again.
+		n.datapath.force = true
 	}
 	n.observed.fastpath = now
 	f.Fastpath = n.observed.fastpath.Mode

@@ -193,7 +193,8 @@ func (lc *Lifecycle) emptiedPools(now, then running, e edit) (all config.Errors)
 		return a != b && a != nil && b != nil && !config.Equal(a.Check, b.Check)
 	})
 	for _, name := range lostPools(before, after) {
-		if len(then.listed.Pool(name).Sources()) == 0 { // a new source may not have responded yet
+		// Skip a pool that uses discovery. It may look empty only because a new source has not responded yet.
+		if len(then.listed.Pool(name).Sources()) == 0 {
 			all = append(all, config.FatalNote("", "add another backend first", "pool %s loses its last usable backend", name))
 		}
 	}

@@ -30,7 +30,8 @@ func deadEnds(before, after poolView, listed *config.Config) (names []string) {
 			continue
 		}
 		for _, name := range pools {
-			dead[name] = len(listed.Pool(name).Sources()) == 0 // a new source may not have responded yet
+			// A pool that uses discovery does not count as dead, because a new source may not have responded yet.
+			dead[name] = len(listed.Pool(name).Sources()) == 0
 		}
 	}
 	if len(dead) == 0 {

@@ -92,7 +92,9 @@ func (lc *Lifecycle) attempt(ctx context.Context, e edit, a *sharedconfig.Attemp
 		return done, nil
 	}
 	if adoption {
-		a.Next.Adoption = max(a.Next.Generation.Counter, 1) // a dry run may have no store
+		// In a dry run of the first adoption, the store does not exist yet and a.Next is zero. Use 1 in that case,
+		// which is the number that the first revision would get.
+		a.Next.Adoption = max(a.Next.Generation.Counter, 1)
 	}
 	if e.DryRun {
 		e.rehearsed(then, a.Next.Adoption)
@@ -162,7 +164,9 @@ func (lc *Lifecycle) abandoned(ctx context.Context, now running, head sharedconf
 	}
 	reports, err := lc.replica.Reports(ctx) // includes stopped nodes
 	for name, r := range reports {
-		gone := r.Removed && now.released == head.Generation.Counter // ignore a removed node, unless it ran edits that this node lacks
+		// Ignore a node that was removed from the cluster, unless the shared configuration was edited after this node
+		// released it.
+		gone := r.Removed && now.released == head.Generation.Counter
 		if name != lc.booted.Node.Name && r.Runs == head.Revision && !gone {
 			return false
 		}

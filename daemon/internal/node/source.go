@@ -26,12 +26,14 @@ const sharedConfigName = "the shared configuration"
 // routes, pools and services) come either from that file or from the shared configuration.
 type source struct {
 	owner    datadir.Owner
-	file     string           // path of the configuration file
-	settings []byte           // the file's complete text
-	objects  []byte           // text of the shared configuration; nil if the file owns the objects
-	edited   string           // what error messages call the shared configuration's text
-	revision state.Revision   // the shared configuration's revision
-	released uint64           // counter of the revision at which the file took the objects back
+	file     string         // path of the configuration file
+	settings []byte         // the file's complete text
+	objects  []byte         // text of the shared configuration; nil if the file owns the objects
+	edited   string         // what error messages call the shared configuration's text
+	revision state.Revision // the shared configuration's revision
+	// released is the shared configuration's revision number at the time of `lbctl config release`. That command makes
+	// the node take its objects from its own configuration file again.
+	released uint64
 	shared   *sharedfiles.Set // the shared configuration's files
 
 	// An edit sets the following fields, and preview consumes them.
@@ -45,8 +47,9 @@ type source struct {
 // summary caches the properties that can only be found by parsing a source's text. They are cached because the node
 // uses them after every event.
 type summary struct {
-	workerText     []byte // the result of document, with health check credentials masked
-	unmasked       error  // why some credentials could not be masked, or nil
+	// workerText is the text that source.document returns, with health check credentials masked.
+	workerText     []byte
+	unmasked       error // why some credentials could not be masked, or nil
 	objectsDigest  string
 	fileHasObjects bool // the file defines objects other than protect
 	fileProtects   bool // the file has a protect section

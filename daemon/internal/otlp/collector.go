@@ -95,7 +95,8 @@ func (c *Collector) post(ctx context.Context, b batch) result {
 
 // readResult interprets the response to a batch (OTLP specification, "OTLP/HTTP Response").
 func readResult(res *http.Response, spans uint64) result {
-	text, _ := io.ReadAll(io.LimitReader(res.Body, maxResponse)) // the status is sufficient
+	// Ignore a read error, because the status code is enough to tell success from failure.
+	text, _ := io.ReadAll(io.LimitReader(res.Body, maxResponse))
 	if res.StatusCode/100 != 2 {
 		return result{err: fmt.Errorf("the collector responded with status %d", res.StatusCode),
 			temporary: slices.Contains([]int{429, 502, 503, 504}, res.StatusCode), retryAfter: retryAfter(res.Header.Get("Retry-After"))}
@@ -106,7 +107,8 @@ func readResult(res *http.Response, spans uint64) result {
 			ErrorMessage  string
 		}
 	}
-	_ = json.Unmarshal(text, &body) // any other body rejects no span
+	// If the body is not the expected JSON, all spans count as accepted.
+	_ = json.Unmarshal(text, &body)
 	rejected, _ := strconv.ParseUint(body.PartialSuccess.RejectedSpans.String(), 10, 64)
 	if rejected == 0 {
 		return result{accepted: spans}

@@ -42,11 +42,12 @@ type Exporter struct {
 
 // batch holds the spans for one request to the collector.
 type batch struct {
-	text  []byte // each span follows a comma
+	text  []byte // the spans as JSON, each preceded by a comma
 	spans uint64
 }
 
-// New returns an exporter without a collector. It logs the first of consecutive failures.
+// New returns an exporter without a collector. If several exports fail in a row, the exporter logs only the first
+// failure.
 func New(log *slog.Logger) *Exporter {
 	return &Exporter{log: log, queued: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{})}
 }
@@ -123,7 +124,7 @@ func (e *Exporter) take() (b batch, ok bool) {
 	return b, ok
 }
 
-// export sends a batch, repeats that after temporary failures, and counts its spans.
+// export sends a batch, retries after temporary failures, and adds the batch's spans to the counters.
 func (e *Exporter) export(ctx context.Context, b batch) {
 	for attempt, last := 1, false; ; attempt++ {
 		c := e.collector.Load()

@@ -34,7 +34,8 @@ func (c *Controller) exchange() {
 			if collects {
 				r.collect(peers)
 			}
-			if collects && c.config != nil { // update holds mu
+			// Reading c.config is safe here, because c.update holds c.mu while it calls this function.
+			if collects && c.config != nil {
 				r.retain(peers, c.shared)
 			}
 		}))

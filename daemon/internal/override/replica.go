@@ -128,7 +128,9 @@ func (r *replica) observe(find func(lb.BackendID) presence) {
 		switch now := find(id); {
 		case now != absent:
 			for _, d := range b.Ending {
-				ended[d] = b.Presence == listed && !b.Retained // keep a discovered backend's marks, since only this node may have lost it
+				// The backend is back, which normally ends its old marks. A discovered backend keeps them, because it
+				// may have disappeared only from this node's discovery results.
+				ended[d] = b.Presence == listed && !b.Retained
 			}
 			b = backend{Presence: now}
 		case !b.Absent && b.Presence != absent:

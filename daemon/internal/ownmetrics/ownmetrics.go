@@ -53,7 +53,8 @@ func (r *Reader) Samples() []stats.Sample {
 
 func (r *Reader) gather(done chan<- struct{}) {
 	defer close(done)
-	families, err := r.From.Gather() // it recovers from panics, and returns the other families too
+	// Gather recovers if a collector panics. Even with an error, it returns the metrics of the other collectors.
+	families, err := r.From.Gather()
 	if err != nil {
 		r.warn("a collector of the program has failed", "err", err)
 	}
@@ -63,7 +64,8 @@ func (r *Reader) gather(done chan<- struct{}) {
 			all = append(all, samplesOf(f, m)...)
 		}
 	}
-	// JSON has no NaN, which a summary without observations reports.
+	// NaN values must be dropped, because JSON cannot encode them. For example, a summary without observations reports
+	// NaN.
 	all = slices.DeleteFunc(all, func(s stats.Sample) bool { return !s.IsOwn() || math.IsNaN(s.Value) || math.IsInf(s.Value, 0) })
 	kept := stats.BoundOwn(all)
 	if len(kept) < len(all) {
@@ -96,7 +98,9 @@ func samplesOf(f *dto.MetricFamily, m *dto.Metric) []stats.Sample {
 	gauge := func(value float64, labels ...string) stats.Sample {
 		s := sample("", value)
 		s.Gauge, s.Labels = true, append(s.Labels, labels...)
-		if s.Label("pid") == "" { // only the reader knows whether the values of workers add up
+		// Keep each worker's gauge separate by adding a pid label. Only the user of the metric knows whether it makes
+		// sense to add up the values.
+		if s.Label("pid") == "" {
 			s.Labels = append(s.Labels, "pid", strconv.Itoa(os.Getpid()))
 		}
 		return s

@@ -33,7 +33,8 @@ func PathTargets(c *config.Config, own []netip.Addr) (all []Target) {
 				path := pathOf(s)
 				path.Backend = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 				if p.Check.IsUDP() && checksOn(c, p, b, path) {
-					path.VIP.Port = 0 // the check already sends a datagram to that port
+					// Do not probe the port, because the pool's check already sends a datagram there.
+					path.VIP.Port = 0
 				}
 				all = append(all, Target{ID: steering.PathID(s.Name, b.Address), Check: times, Path: path})
 			}
@@ -67,7 +68,8 @@ func checksOn(c *config.Config, p *config.Pool, b *config.Backend, path steering
 func pathOf(s *config.Service) steering.BackendPath {
 	vip := steering.VIP{Addr: s.Bind.Addr().Unmap(), Port: s.Bind.Port(), Protocol: s.Transport()}
 	if s.Bind.IsRange() {
-		vip.Port = 0 // a server opens most ports of a range on demand
+		// Probe no particular port, because a server opens most ports of a range only on demand.
+		vip.Port = 0
 	}
 	return steering.BackendPath{VIP: vip, Forward: s.Forward}
 }

@@ -271,7 +271,8 @@ func planSteering(f Observed, withdrawn []steering.VIP) (steering.Steering, []st
 				s.VIPs = append(s.VIPs, v)
 			}
 			if v.Protocol == lb.UDP {
-				s.Self, s.QUIC = f.Config.Node.Name, append(s.QUIC, v) // connection IDs name the node even without a cluster
+				// Set Self even on a standalone node, because QUIC connection IDs always identify the node.
+				s.Self, s.QUIC = f.Config.Node.Name, append(s.QUIC, v)
 			}
 		}
 		if f.Fastpath == "off" {

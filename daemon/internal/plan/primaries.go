@@ -60,7 +60,8 @@ func nextPrimary(p *config.Pool, facts []state.Backend, own Primary, peers []Pri
 		}
 	}
 	if i < 0 {
-		return own // discovery may list the primary again
+		// No backend qualifies. Keep the previous primary, because discovery may list it again.
+		return own
 	}
 	if passes(i) {
 		contested = false

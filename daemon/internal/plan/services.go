@@ -52,7 +52,8 @@ func serviceBackends(f Observed, s *config.Service, p *config.Pool, reachable fu
 		up := selection.IgnoresHealth && !b.Backup || health[id] != lb.Down || replies
 		keeps := up && reachable(b)
 		if s.Transport() == lb.TCP { // a server that fails its check or refuses new connections may still serve open ones
-			keeps = up || !p.Check.ClosesDown() || f.Disputes.Backends[id] // in a dispute, this node is at fault
+			// A disputed backend keeps its flows. It is up for all other nodes, so the fault must lie with this node.
+			keeps = up || !p.Check.ClosesDown() || f.Disputes.Backends[id]
 		}
 		one := steering.SteeredBackend{
 			ID: id, Address: at.Addr().Unmap(), Weight: override.WeightOr(b.Weight),

@@ -351,7 +351,8 @@ func (p *Purger) executeLogs(ctx context.Context, logs []purgeLog) (progressed b
 		left := len(missing)
 		for ; left > 0 && !emptied && ctx.Err() == nil; left-- {
 			c := missing[len(missing)-left]
-			if _, wrong := c.Scope(); wrong != nil { // a newer version defines another scope
+			// The purge has a scope that only a newer lbd understands. To be safe, clear the whole cache.
+			if _, wrong := c.Scope(); wrong != nil {
 				c = api.CachePurge{All: true}
 			}
 			if err := p.purgeHere(ctx, c); err != nil {

@@ -221,7 +221,8 @@ func (c *Controller) peers(view View) map[string]peer {
 		supervised[p.Name] = p.Supervised
 	}
 	down, peers := c.opts.Down(), map[string]peer{}
-	if !view.hasVIPs() { // no packet needs the tunnel
+	// A node without VIPs forwards no packets to its peers, so broken tunnels do not matter.
+	if !view.hasVIPs() {
 		down = nil
 	}
 	for _, m := range view.Members {

@@ -144,7 +144,9 @@ func (t *tracker) step(in input, now time.Time) (own report, s State, fresh []Ch
 	out := decide(candidates)
 	causes, unreachable := out[t.self], candidates.unreachableFrom(t.self)
 	if slices.Contains(causes, tunnelCheck) && len(unreachable)+len(candidates.notReaching(t.self)) == 0 {
-		causes = nil // the peers may be dead, or beyond a partition
+		// No peer has confirmed the broken tunnel by gossip. The peers may simply be dead, or on the other side of a
+		// partition, so this is no reason to withdraw.
+		causes = nil
 	}
 	lasts, again := t.outlasts(causes, in, now)
 	var serving []string

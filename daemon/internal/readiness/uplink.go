@@ -274,7 +274,8 @@ func (p *Prober) checkHop(h hop) (passed time.Time, fault error) {
 	}
 	g := p.probes.probe(h.link, h.address, func() ([]netip.Addr, []netip.Prefix) {
 		if slices.Contains(p.neighbours(h.link, unix.NUD_PERMANENT|unix.NUD_NOARP), h.address) {
-			return nil, nil // the gateway may not reply to ARP at all
+			// Do not probe a gateway that has a static neighbour entry, because it may never reply to ARP.
+			return nil, nil
 		}
 		return []netip.Addr{h.address}, p.prefixes(h.link)
 	})

@@ -55,7 +55,8 @@ func Open(descriptors []int) (*Group, error) {
 		g.Close()
 		return nil, fmt.Errorf("read the map of live QUIC sockets: %w", err)
 	}
-	g.bind.Live = min(g.bind.Live, uint64(len(g.bind.Socket))) // an adopted map comes from a worker
+	// Do not trust the count. An adopted map comes from a worker, which could have written anything into it.
+	g.bind.Live = min(g.bind.Live, uint64(len(g.bind.Socket)))
 	return g, nil
 }
 
@@ -90,8 +91,8 @@ func (g *Group) Descriptors() []int {
 	return []int{g.objects.QuicSockets.FD(), g.objects.QuicBind.FD()}
 }
 
-// SetKey sets a key of connection IDs, and the number of this node in them. IDs of keys with other
-// numbers stay valid.
+// SetKey installs a key for decoding connection IDs. node is the number that identifies this node in IDs made with that
+// key. Only the key with the same key.Number is replaced, so IDs made with other keys stay valid.
 func (g *Group) SetKey(key quicid.Key, node uint32) error {
 	k := bpf.QUICKey{Hash: key.Hash, Node: uint64(node)}
 	if g.bind.Key[key.Number] == k {
@@ -105,8 +106,8 @@ func (g *Group) SetKey(key quicid.Key, node uint32) error {
 // packets of new connections before SetLive. The kernel removes the socket when its last
 // descriptor is closed; only then is its number used again.
 func (g *Group) Add(fd int) (uint16, error) {
-	// The kernel forgets the program with the last socket of a group, and an adopted group may
-	// have the program of another version.
+	// Attach the program every time. The kernel drops it when the last socket of a group closes, and an adopted group
+	// may still run the program of another lbd version.
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_EBPF, g.objects.SteerQuic.FD()); err != nil {
 		return 0, fmt.Errorf("attach the program that steers QUIC packets: %w", err)
 	}

@@ -224,7 +224,9 @@ func (e *editor) run(ctx context.Context, try func(*Attempt) error) (Result, err
 			return Result{a.Next, true}, nil
 		case a.err == nil:
 			return Result{Revision: v.head.Revision}, err
-		case e.ticket == "": // extend only when not queued; once queued, conflicts must not prolong the edit forever
+		// Do not count this attempt's time against the deadline. This applies only while the edit is not in the queue,
+		// so that repeated conflicts cannot prolong it forever.
+		case e.ticket == "":
 			e.deadline = e.deadline.Add(time.Since(began))
 		}
 		e.note(a)

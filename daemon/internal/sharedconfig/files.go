@@ -72,7 +72,8 @@ func (r *Replica) writeFiles(ctx context.Context, v view, set *sharedfiles.Set) 
 	for _, kv := range found[0] {
 		switch old := strings.TrimPrefix(string(kv.Key), r.keys.fileKey("")); {
 		case old == id, old == v.head.Files:
-		case earlier > 1: // keep this set, but leave room for the head's set
+		// Keep this old set. The last of the `earlier` places is reserved for the head's set.
+		case earlier > 1:
 			earlier--
 		case len(prune) < keptTexts: // etcd permits 128 operations; the next commit deletes the rest
 			prune = append(prune, clientv3.OpDelete(string(kv.Key)), clientv3.OpDelete(r.keys.files(old), clientv3.WithPrefix()))

@@ -127,7 +127,8 @@ func (r *Replica) setState(s State) {
 func (f *follower) pause(err error) time.Duration {
 	switch {
 	case errors.Is(err, api.ErrNoStore) && f.opts.Local().Revision.IsZero():
-		return time.Hour // the cluster keeps its objects in configuration files
+		// There is no store and no shared configuration, so there is nothing to poll for.
+		return time.Hour
 	case errors.Is(err, api.ErrNoStore) && f.creatable.IsZero():
 		return compareEvery
 	case err != nil:

@@ -310,7 +310,8 @@ func (r *Replica) write(ctx context.Context, v view, d Document, files *sharedfi
 	ops := append(r.keys.prune(d.Entry, len(packed)), pieces[len(pieces)-1],
 		clientv3.OpPut(r.keys.head(), encode(headValue{d.Entry, len(v.queue) > 1 || r.waiting.Load() > 0})),
 		clientv3.OpPut(r.keys.numbered("log", d.Generation.Counter), encode(d.Entry)))
-	r.newest.Store(&d) // before the watch reports the revision
+	// Cache the revision before committing it, so that its text is already here when the watch reports it.
+	r.newest.Store(&d)
 	return r.swap(ctx, v, slices.Concat(ops, oldFiles, more)...)
 }
 

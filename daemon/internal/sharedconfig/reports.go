@@ -53,7 +53,8 @@ func (f *follower) report(ctx context.Context, v view) error {
 func (r *Replica) Remove(ctx context.Context, name string) {
 	if name == r.opts.Node {
 		r.removed.Store(true)
-		r.Wake() // Run may be writing a report without the mark
+		// Run may be writing a report without the mark at this moment, so make it write the report again.
+		r.Wake()
 	}
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), 2*requestTime)
 	defer cancel()

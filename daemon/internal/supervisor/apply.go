@@ -308,7 +308,9 @@ func (sv *Supervisor) restartSet(ctx context.Context, set *workerSet, opened []*
 	if !isConfigError(err) {
 		err = w.failedStart(err)
 	}
-	w.signal(unix.SIGKILL) // its position needs a worker with the current configuration
+	// The attempt has failed. Kill the worker, so that its position can be filled by a worker that runs the current
+	// configuration.
+	w.signal(unix.SIGKILL)
 	return err
 }
 

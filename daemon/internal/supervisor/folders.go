@@ -68,7 +68,8 @@ func (sv *Supervisor) admitFolders(ctx context.Context, u, last *Update) error {
 		s.Grants = append(s.Grants, s.Safe(before.Grants)...)
 	}
 	sv.useSurvey(s)
-	if fit || last == nil { // without last, runFolders replaces the adopted workers later
+	// If there is no previous update to start new workers with, runFolders replaces the adopted workers later.
+	if fit || last == nil {
 		return nil
 	}
 	return sv.renewWorkers(ctx)

@@ -18,7 +18,8 @@ type hostCache struct {
 }
 
 func (c *hostCache) refresh(read func() listen.Host) {
-	if time.Since(c.readAt) > hostLifetime/8 { // pace.After may fire this early
+	// Use only an eighth of hostLifetime, because the pace.After timer that triggers the refresh may fire that early.
+	if time.Since(c.readAt) > hostLifetime/8 {
 		c.Host, c.readAt = read(), time.Now()
 	}
 }

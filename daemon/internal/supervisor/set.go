@@ -176,7 +176,8 @@ func (sv *Supervisor) attach(ctx context.Context, w *worker) error {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	w.flight = flight
-	if w.gone() { // handleExit may have run already
+	// If the worker has exited, handleExit may have run before w.flight was set, so release the recorder here.
+	if w.gone() {
 		w.closeFlight()
 	}
 	return nil

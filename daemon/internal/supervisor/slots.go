@@ -166,7 +166,9 @@ func (sv *Supervisor) steer(live []bool) {
 			wake(sv.changed)
 		}
 		if err != nil && isNew {
-			g.Live = now // the datapath may still steer the connections
+			// Record the live slots despite the error, because the datapath may still be able to steer connections to
+			// them.
+			g.Live = now
 			sv.notes["steer"] = "cannot steer new connections away from failed slots: " + err.Error()
 			sv.options.Log.Warn("steer", "err", err)
 		}

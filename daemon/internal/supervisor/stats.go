@@ -101,7 +101,8 @@ func (sv *Supervisor) HasEjections() bool {
 func (sv *Supervisor) setStats(w *worker, s stats.Stats) {
 	s.Routes, s.Hosts = addNew(&sv.counters.routes, w.stats.Routes, s.Routes), addNew(&sv.counters.hosts, w.stats.Hosts, s.Hosts)
 	if h := w.stats.Handover; h != nil && (s.Handover == nil || countLeft(*s.Handover) < countLeft(*h)) {
-		s.Handover = h // concurrent replies can overtake each other
+		// Keep the previous counts. This report is older, and was overtaken by a concurrent reply.
+		s.Handover = h
 	} else if h == nil && s.Handover != nil {
 		wake(w.updated) // runFollow may have skipped a configuration
 	}

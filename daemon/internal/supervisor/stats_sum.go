@@ -51,7 +51,8 @@ func (s *statsSum) sample(x stats.Sample) {
 		return
 	}
 	sameBound := func(a, b stats.Bucket) bool { return a.Le == b.Le }
-	// The program's buckets have changed; prefer the newer worker, which comes later.
+	// If two builds of a program use different buckets for one of its own histograms, the counts cannot be added. Keep
+	// the sample that is added later, which comes from the newer worker.
 	if x.IsOwn() && !slices.EqualFunc(have.Buckets, x.Buckets, sameBound) {
 		*have = x
 		have.Buckets = slices.Clone(x.Buckets)

@@ -69,7 +69,9 @@ func (p *process) runDrain(overdue <-chan time.Time) {
 // sendBye sends the final counters, and returns nil. If no supervisor can receive the counters now, sendBye instead
 // returns a channel that is closed once a supervisor can.
 func (p *process) sendBye() <-chan struct{} {
-	p.executing.Lock() // send before any reply to OpDetach, after which the supervisor saves the counters
+	// Keep OpDetach from being answered while the counters are sent. The supervisor saves its counters after that
+	// reply, so they have to arrive first.
+	p.executing.Lock()
 	defer p.executing.Unlock()
 	p.mu.Lock()
 	c, adopted := p.supervisor, p.unattended

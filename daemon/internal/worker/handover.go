@@ -175,7 +175,9 @@ func reserveBatch(server handoverServer, b batch, fds []int) (reply batchReply, 
 	var misaligned error
 	for i, text := range b.Connections {
 		h, n, err := proxy.DecodeHandover(text, fds)
-		if n == 0 && err != nil { // reject the later entries too, or they would get this entry's sockets
+		// It is unknown how many descriptors belong to this entry. So reject all later entries too, because they might
+		// get this entry's sockets.
+		if n == 0 && err != nil {
 			misaligned = err
 		}
 		if err = cmp.Or(misaligned, err); err == nil {

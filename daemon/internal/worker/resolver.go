@@ -61,7 +61,8 @@ func (r *savedResolver) dial(ctx context.Context, network, server string) (net.C
 		defer own.Close()
 		c := dns.Conn{Conn: own}
 		if query, err := c.ReadMsg(); err == nil && len(query.Question) == 1 {
-			_ = c.WriteMsg(r.resolve(ctx, network, query)) // the lookup reports the missing reply
+			// If the write fails, package net gets no reply and reports the lookup as failed.
+			_ = c.WriteMsg(r.resolve(ctx, network, query))
 		}
 	}()
 	return client, nil

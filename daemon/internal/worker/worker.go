@@ -96,7 +96,7 @@ type arguments struct {
 	set, index, processes, threads, owner int
 	user                                  privilege.User
 	access                                bool
-	crash                                 int      // descriptor of the start log, which receives crashes
+	crash                                 int      // descriptor of the start log, where crash output goes
 	flight                                int      // descriptor of the flight recorder
 	cache                                 int      // descriptor of the cache's memory
 	disks                                 string   // the cache disks' timeouts, as in control.DisksVariable
@@ -181,11 +181,15 @@ func (pr Program) Main(args []string) int {
 		return 1
 	}
 	pr.Grants.Read = slices.Concat(pr.Grants.Read, id.folders) // added after Check, since a missing folder must not prevent the start
-	if err := confine(pr.Grants); err != nil {                 // an old unit or a kernel may lack a mechanism; the status shows the error
+	// The kernel or an old systemd unit file may not allow Landlock or seccomp. The worker runs anyway, and the status
+	// shows the error.
+	if err := confine(pr.Grants); err != nil {
 		id.unconfined = err.Error()
 	}
 	id.crash = openCrashLog()
-	runtime.GOMAXPROCS(id.threads + 2) // spare Ps, so that a loop returning from epoll_wait finds one idle
+	// Allow two more Go processors (Ps) than event loops, so that a loop that returns from epoll_wait finds an idle
+	// one.
+	runtime.GOMAXPROCS(id.threads + 2)
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(basePercent)
 	}

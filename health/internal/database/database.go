@@ -89,7 +89,8 @@ func compareRole(want config.DatabaseRole, isPrimary func() (bool, error)) (deta
 	return string(role), nil
 }
 
-// serverError describes an error code of a server. The codes in full give a FullError.
+// serverError describes an error code of a server. If the code is listed in the argument `full`, the result is a
+// FullError.
 func serverError[Code comparable](code Code, meanings map[Code]string, full ...Code) error {
 	err := fmt.Errorf("error %v", code)
 	if meaning := meanings[code]; meaning != "" {

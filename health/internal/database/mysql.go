@@ -74,7 +74,9 @@ func (m *mysql) logIn(c *config.MySQLCheck, startTLS StartTLS) error {
 	switch {
 	case startTLS == nil:
 	case offered&clientSSL == 0:
-		if m.authenticate(c.User, "", ch) == nil { // the password must not be sent without TLS
+		// The server offers no TLS, so the password must not be sent. Complete the handshake with an empty password,
+		// because the server blocks hosts that leave too many handshakes incomplete.
+		if m.authenticate(c.User, "", ch) == nil {
 			m.quit()
 		}
 		return errNoTLS
@@ -156,11 +158,14 @@ func (m *mysql) authenticate(user, password string, ch challenge) error {
 	return err
 }
 
-// proof returns the response to a challenge. For an unknown plugin it is one that the server rejects.
+// proof returns the response to a challenge. If the server asks for an unsupported authentication plugin, proof returns
+// a dummy response, which the server will reject.
 func (ch challenge) proof(password string) []byte {
 	switch {
 	case ch.plugin == "client_ed25519":
-		return make([]byte, 64) // a signature of another size would count as an incomplete handshake
+		// This plugin is not supported, but the dummy signature must have the right size. Otherwise the server would
+		// count an incomplete handshake.
+		return make([]byte, 64)
 	case password == "":
 	case ch.plugin == nativePassword:
 		once := sha1.Sum([]byte(password))
@@ -228,7 +233,7 @@ func (m *mysql) isPrimary() (bool, error) {
 // quit ends the session. Without it, the server would log an aborted connection.
 func (m *mysql) quit() {
 	m.sequence = 0
-	_ = m.send([]byte{commandQuit}) // the check has its result
+	_ = m.send([]byte{commandQuit}) // an error cannot change the check's result any more
 }
 
 func (m *mysql) send(p []byte) error {
@@ -250,7 +255,8 @@ var mysqlErrors = map[uint16]string{
 	3159: "the server requires TLS",
 }
 
-// receive returns the next packet, which is not empty, or the error in it.
+// receive returns the next packet, which is never empty. If the server sent an error packet, receive returns that
+// error.
 func (m *mysql) receive() ([]byte, error) {
 	head, err := m.read(4)
 	if err != nil {

@@ -116,7 +116,8 @@ func (p *postgres) authentication() (code uint32, data string, err error) {
 	return binary.BigEndian.Uint32(body), string(body[4:]), nil
 }
 
-// maxIterations bounds the CPU time that a server can demand for a probe. Its default is 4096.
+// maxIterations bounds the CPU time that a server can demand for a probe. PostgreSQL asks for 4096 SCRAM iterations by
+// default.
 const maxIterations = 100_000
 
 var serverFirst = regexp.MustCompile(`^r=([^,]+),s=([^,]+),i=(\d+)`)
@@ -203,7 +204,7 @@ func (p *postgres) awaitReady() (row string, err error) {
 }
 
 func (p *postgres) terminate() {
-	_ = p.send("X", "") // the check has its result
+	_ = p.send("X", "") // an error cannot change the check's result any more
 }
 
 // send writes a message. The startup messages before authentication have an empty kind.
@@ -224,7 +225,7 @@ var postgresErrors = map[string]string{
 
 var sqlState = regexp.MustCompile(`^C[0-9A-Z]{5}$`)
 
-// receive returns the next message, or the error in it.
+// receive returns the next message. If the server sent an error message, receive returns that error.
 func (p *postgres) receive() (kind byte, body []byte, err error) {
 	head, err := p.read(5)
 	if err != nil {

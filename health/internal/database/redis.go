@@ -72,7 +72,8 @@ func (r *redis) call(words ...string) (string, error) {
 	case '+':
 		return rest, nil
 	case '-':
-		if strings.HasPrefix(rest, "ERR max number of clients") { // it has no code of its own
+		// Match the text, because Redis has no separate error code for its connection limit.
+		if strings.HasPrefix(rest, "ERR max number of clients") {
 			return "", FullError{errors.New("too many connections")}
 		}
 		code, _, _ := strings.Cut(rest, " ")

@@ -33,7 +33,9 @@ func Examine(ctx context.Context, o Options) []Finding {
 	p := &checkedHost{interfaces: o.Interfaces}
 	daemon := p.callDaemon(ctx, o)
 	if p.daemon != nil && !o.FileRequired {
-		if _, err := os.Stat(p.daemon.File); err == nil { // a Go program has no file, and a container's file is at another path
+		// Check the file that the running lbd uses, if it exists here. It does not if the configuration is compiled
+		// into a Go program, or if lbd runs in a container and sees other paths.
+		if _, err := os.Stat(p.daemon.File); err == nil {
 			o.File = p.daemon.File
 		}
 	}
@@ -178,7 +180,8 @@ func (p *checkedHost) served(l *config.Listener) bool {
 
 func tryBind(check string, l *config.Listener) Finding {
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) { // no interface owns a VIP
+		// Set FREEBIND, because the address may be a VIP, which is not assigned to any interface.
+		return c.Control(func(fd uintptr) {
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_FREEBIND, 1) // fails on a socket of IPv4
 		})

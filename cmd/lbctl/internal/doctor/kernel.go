@@ -69,8 +69,8 @@ func (p *checkedHost) bpffs() Finding {
 	return p.lacking("bpffs", path+" is not mounted, so lbd cannot pin BPF maps", "mount -t bpf bpf "+path)
 }
 
-// capabilities checks the capabilities of lbctl. As root, they equal those of an lbd that
-// root starts.
+// capabilities checks the capabilities of the lbctl process itself. If lbctl runs as root, an lbd started by root would
+// have the same capabilities.
 func (p *checkedHost) capabilities() Finding {
 	held, err := p.effective()
 	if err != nil {
@@ -107,8 +107,9 @@ func (p *checkedHost) effective() (uint64, error) {
 	return 0, errors.New("/proc/self/status has no CapEff")
 }
 
-// Room for tunnel headers, by the address of the node. Nodes add up to 48 bytes over IPv4 and
-// 92 over IPv6, and services up to 52, if a backend has an IPv6 address.
+// The first two constants are the bytes to reserve for tunnel headers, on a node with an IPv4 address and on one with
+// an IPv6 address. Forwarding between nodes adds up to 48 bytes over IPv4, and 92 over IPv6. A service adds up to 52
+// bytes, if a backend has an IPv6 address.
 const (
 	encapsulation  = 60
 	encapsulation6 = 92
@@ -125,7 +126,8 @@ func (p *checkedHost) link(name string) []Finding {
 	xdp := a.Xdp
 	if l.Type() == "vlan" && a.NetNsID < 0 && (xdp == nil || !xdp.Attached) {
 		if parent, err := netlink.LinkByIndex(a.ParentIndex); err == nil {
-			xdp = parent.Attrs().Xdp // lbd prefers the card or bond below a VLAN
+			// For a VLAN, lbd prefers to attach its program to the underlying card or bond, so look there.
+			xdp = parent.Attrs().Xdp
 		}
 	}
 	found := []Finding{ok(check, fmt.Sprintf("driver %s, XDP %s", p.driver(name), xdpMode(xdp)))}
@@ -136,7 +138,8 @@ func (p *checkedHost) link(name string) []Finding {
 	if need := p.fullMTU(); a.MTU < need {
 		fix := fmt.Sprintf("ip link set %s mtu %d, and the same on the switches", name, need)
 		if attached && slices.ContainsFunc(cards, func(c netdev.Card) bool { return c.Driver == "igb" }) {
-			fix = detachFirst + fix // with a program, igb does not enlarge its buffers
+			// The igb driver does not enlarge its buffers while an XDP program is attached.
+			fix = detachFirst + fix
 		}
 		found = append(found,
 			warn("MTU "+name, fmt.Sprintf("%d is too small for full packets that are encapsulated to another node", a.MTU), fix))

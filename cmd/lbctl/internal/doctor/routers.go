@@ -22,7 +22,8 @@ const (
 	bfdMultihopPort = 4784
 )
 
-// routers checks the sessions that announce the VIPs, or what they need if lbd does not run.
+// routers checks the BGP sessions that announce the VIPs. If lbd is not running, it checks only what those sessions
+// will need, such as password files and free ports.
 func (p *checkedHost) routers() (found []Finding) {
 	if p.config == nil || p.config.Announce.BGP == nil {
 		return nil

@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// vips shows how the network reaches each VIP. Without a running lbd, it finds the VIPs that hosts
-// of their own network cannot reach.
+// vips reports how the network reaches each VIP. If lbd is not running, vips warns about each VIP that lies in one of
+// this host's subnets while announce.l2 is off, because lbd would not answer ARP for that VIP.
 func (p *checkedHost) vips() []Finding {
 	var found []Finding
 	if p.daemon != nil {
@@ -35,7 +35,8 @@ func (p *checkedHost) vips() []Finding {
 	return found
 }
 
-// runningVIPs returns the problems of announcements, and a line for each VIP without one.
+// runningVIPs returns the problems that the running lbd has with announcing VIPs. For each VIP that has no problem, it
+// adds a finding that says how the VIP is announced.
 func (p *checkedHost) runningVIPs() (found []Finding) {
 	for _, x := range p.daemon.Problems {
 		if strings.HasPrefix(x.Subject, "VIP ") || x.Subject == "announce.l2" {

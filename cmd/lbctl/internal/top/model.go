@@ -12,8 +12,8 @@ import (
 	"github.com/cirque-lb/lb/internal/api"
 )
 
-// model is the model of the live view, without a terminal. It gets counters and keys, and
-// returns lines.
+// model holds the state of the live view, and does not use the terminal. It takes counters and key presses as input,
+// and produces the lines to display.
 type model struct {
 	last  admin.Traffic
 	since time.Duration // time between the last two samples; 0 until there are two
@@ -31,8 +31,9 @@ type model struct {
 	confirming string // the pending question, which the y key confirms
 	paused     bool
 	message    string
-	blocks     bool                 // the terminal shows Unicode block characters
-	override   *api.BackendOverride // confirmed override; its executor clears it
+	blocks     bool // the terminal shows Unicode block characters
+	// override is an override that the user has confirmed. Viewer.sendOverride sends it, and resets the field.
+	override *api.BackendOverride
 }
 
 // rate holds the rates of a listener or backend between two samples.
@@ -85,7 +86,9 @@ func columnNames() []string {
 // learn adds a sample.
 func (m *model) learn(t admin.Traffic) {
 	m.since = 0
-	if !m.last.Time.IsZero() && slices.Equal(m.last.Summed, t.Summed) { // a node that returns would look like a burst
+	// Compute rates only if both samples add up the same nodes. Otherwise the counters of a node that has come back
+	// would look like a burst of traffic.
+	if !m.last.Time.IsZero() && slices.Equal(m.last.Summed, t.Summed) {
 		m.since = t.Time.Sub(m.last.Time)
 	}
 	m.listeners = m.rates(m.last.Listeners, t.Listeners)
@@ -188,7 +191,8 @@ func (r *rate) percentiles(before, now *admin.Latency) {
 			}
 			low, under = high, n
 		}
-		return time.Duration(low * float64(time.Second)) // above all bounds, so the value is a minimum
+		// The percentile lies beyond the last bucket. Return that bucket's bound, although the true value is higher.
+		return time.Duration(low * float64(time.Second))
 	}
 	r.p50, r.p90, r.p99 = at(.5), at(.9), at(.99)
 }

@@ -83,7 +83,8 @@ func splitKeys(text string) []string {
 		n := 1
 		if len(text) >= 3 && text[0] == 0x1b && (text[1] == '[' || text[1] == 'O') {
 			n = 3
-			for n < len(text) && text[n-1] < '@' { // the letter ends the parameters
+			// Skip the parameters of the escape sequence, up to and including its final character.
+			for n < len(text) && text[n-1] < '@' {
 				n++
 			}
 		}

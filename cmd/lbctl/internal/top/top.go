@@ -39,8 +39,9 @@ func (v Viewer) traffic(ctx context.Context) (admin.Traffic, error) {
 	return v.Client.Traffic(ctx)
 }
 
-// Print prints count states, one below the other, or with asJSON the counters of lbd. With a count
-// of 0 it continues until ctx ends. It returns the first error of a request.
+// Print prints the view count times, one below the other. If asJSON is set, it prints lbd's raw counters as JSON
+// instead. If count is 0, it continues until ctx ends. Print stops at the first request that fails, and returns the
+// error.
 func (v Viewer) Print(ctx context.Context, out io.Writer, count int, asJSON bool) error {
 	m := newModel()
 	ticker := time.NewTicker(v.Every)
@@ -76,8 +77,8 @@ func (v Viewer) Print(ctx context.Context, out io.Writer, count int, asJSON bool
 	}
 }
 
-// Run shows the live view on a terminal until the user quits or ctx ends. Only the first request
-// ends it with an error.
+// Run shows the live view on a terminal until the user quits or ctx ends. If the first request to lbd fails, Run
+// returns the error. Later failures are only shown in the view.
 func (v Viewer) Run(ctx context.Context, in, out *os.File) error {
 	m := newModel()
 	first, err := v.traffic(ctx)

@@ -83,8 +83,8 @@ func (m *model) headline() string {
 	return text
 }
 
-// curves draws the requests and errors of the last samples, the newest at the right, and an
-// empty line. It needs block characters and enough lines.
+// curves returns a line with two small graphs, of recent requests and errors, followed by an empty line. The newest
+// sample is at the right. The graphs are left out if the terminal is too small or cannot show block characters.
 func (m *model) curves(width, height int) []line {
 	room := (min(width, 120) - len("req/s   err/s ")) / 2
 	if !m.blocks || room < 10 || height < 14 {
@@ -120,7 +120,7 @@ type flow struct {
 	cell  func(rate) string
 }
 
-// hitRatio is the column for the cache. It is hidden if no listener has a route with one.
+// hitRatio is the heading of the cache column. The column is hidden if no listener has a route that uses the cache.
 const hitRatio = "CACHED"
 
 var flows = []flow{
@@ -205,8 +205,8 @@ func (m *model) backendLines(width, room int) []line {
 	return out
 }
 
-// fitting returns the columns that fit beside whole names. The column that sorts the table
-// stays.
+// fitting returns the columns that fit into width without truncating the backends' names. It never drops the column by
+// which the table is sorted.
 func (m *model) fitting(width, name int) []column {
 	shown := slices.Clone(columns)
 	for width > 0 {
@@ -294,7 +294,7 @@ func (m *model) footLines(width int, plain bool) []line {
 	return append(out, line{text: keys(width), look: faint})
 }
 
-// keys returns the help for the keys that fits.
+// keys returns the help line for the keyboard shortcuts, with as many of them as fit into width.
 func keys(width int) string {
 	text := "q quit"
 	for _, one := range []string{"d drain", "u undrain", "j/k select", "s sort", "r reverse", "/ filter", "p pause"} {

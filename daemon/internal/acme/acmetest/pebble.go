@@ -100,7 +100,8 @@ func Start(t testing.TB, ports Ports, env ...string) *CA {
 	return c
 }
 
-// Restart starts pebble, again if it runs. It forgets all accounts and orders.
+// Restart starts pebble, after stopping it if it is running. The new process knows none of the earlier accounts and
+// orders.
 func (c *CA) Restart() {
 	c.t.Helper()
 	c.Stop()
