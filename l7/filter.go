@@ -9,7 +9,7 @@ import (
 // Filter reads or changes the requests and responses of a listener or a route. It has one function per phase, and nil
 // functions cost nothing. Request phases run from the listener's first filter to the route's last, and response phases
 // run in the reverse order. If a filter responds itself, only the filters before it see that response. No phase runs
-// for a request that the filter's when or unless condition excludes.
+// for a request that the filter's "when" or "unless" condition excludes.
 //
 // Phases run on the event loop and must not block unless Blocking is set. One Filter serves
 // many requests at once, on several threads. Keep the state of a single request in a Local.
@@ -99,10 +99,10 @@ type Filter struct {
 	// starts are not recovered.
 	Run func(context.Context) error
 
-	// Gauges reports the filter's current values, such as the length of a list, by calling set once for each value. The
-	// values appear as lbd_filter_state with the labels name and pid. The proxy does not sum them across workers,
-	// because only you know whether a sum makes sense. Within one worker, values with the same name are summed. Names
-	// and values have the same limits as in Session.Observe.
+	// Gauges reports the filter's current values, such as the length of a list, by calling its argument once for each
+	// value. The values appear as lbd_filter_state with the labels name and pid. The proxy does not sum them across
+	// workers, because only you know whether a sum makes sense. Within one worker, values with the same name are
+	// summed. Names and values have the same limits as in Session.Observe.
 	//
 	// Gauges runs off the loop whenever a worker reports its metrics. It may run concurrently with itself and with all
 	// other functions, and must not block.

@@ -67,7 +67,8 @@ type handlerCall struct {
 const ticketField = "Lbd-Handler-Ticket"
 
 // tickets maps tickets to the handlerCalls that the server has not received yet. The server removes an entry when the
-// request arrives, and the proxy removes it when it abandons the attempt. The handler runs only if the server is first.
+// request arrives, and the proxy removes it when it abandons the attempt. The handler runs only if the server removes
+// the entry first.
 var tickets sync.Map
 
 func (f *handler) pick(s *l7.Session) (*l7.Backend, error) {

@@ -117,7 +117,7 @@ func newRequest(s *l7.Session) (*http.Request, error) {
 	req := s.Request
 	u, err := url.ParseRequestURI(req.Target)
 	if err != nil {
-		return nil, errors.Unwrap(err) // without the target, whose query may be secret
+		return nil, errors.Unwrap(err) // unwrap to drop the URL, whose query may contain secrets
 	}
 	r := &http.Request{Method: req.Method, URL: u, RequestURI: req.Target, Host: req.HostOrLocal(),
 		Header: toHeader(req.Header), ContentLength: req.Length, Body: http.NoBody}

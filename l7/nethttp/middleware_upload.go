@@ -18,7 +18,7 @@ import (
 type upload struct {
 	call     *call
 	wanted   chan struct{} // signals that Read needs more bytes
-	input    chan piece    // carries one answer to each signal on wanted
+	input    chan piece    // carries one answer to each signal on the "wanted" channel
 	output   chan piece    // carries what the wrapper returns; nil if the body is not wrapped
 	bypassed atomic.Bool   // the backend gets the body directly
 
@@ -29,7 +29,7 @@ type upload struct {
 	hasPrefix bool   // the middleware read from the body before it called next
 	prefix    []byte // the part of that early read that the RequestBody phase has not seen yet
 	isWhole   bool   // the early read covered the whole body
-	waits     bool   // a signal on wanted has not been answered yet
+	waits     bool   // a signal on the "wanted" channel has not been answered yet
 	ended     bool   // the wrapper has returned io.EOF
 	rejected  bool   // the wrapper has returned another error
 	flow      outflow

@@ -114,7 +114,9 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 	e.own.successes++
 	e.passed++
 	switch {
-	case e.onlyClient.IsValid() && o.Client != e.onlyClient && m.policy.compares(): // that client's requests were the cause
+	// All failures came from one client, and another client has now succeeded. So blame the first client's requests
+	// rather than the backend.
+	case e.onlyClient.IsValid() && o.Client != e.onlyClient && m.policy.compares():
 		s.needsTwoClientsUntil = now + maxBackoff
 		m.setStanding(s, healthy)
 	case standing == observed:
@@ -137,7 +139,9 @@ func (m *Monitor) succeeded(s *Stats, now time.Duration, o *Outcome) {
 // failed counts a failure, and reports whether that failure ejects s.
 func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	if o.Trial {
-		if s.episode != nil && m.others(s.episode).successRate() < poolPassesTrials { // the request may be the cause
+		// If the other backends often fail too, the request may be at fault, so do not lengthen the time between
+		// trials.
+		if s.episode != nil && m.others(s.episode).successRate() < poolPassesTrials {
 			s.backoff = 0
 		}
 		s.backOff(now, firstTrial)
@@ -170,7 +174,8 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	case isAlike:
 		m.setStanding(s, healthy)
 	case evidence < evidenceToSuspend, e.onlyClient.IsValid() && now < s.needsTwoClientsUntil:
-	// Clients also abandon a healthy backend whose queue is too long, whereas a peer that does no work never has a queue.
+	// A far faster peer may be doing no real work, so the comparison is unreliable. Leave s alone if it has succeeded
+	// recently, or if the client may just have given up waiting in its queue.
 	case m.hasFarFasterPeer(s) && (now-s.latency.lastSuccess < maxBackoff || o.Result == Abandoned && s.hadQueue):
 	case standing == halfOpen,
 		evidence >= evidenceToEject && e.own.failures >= int64(m.policy.Failures) && e.suspendedAt > 0 && now-e.suspendedAt >= confirmAfter:

@@ -57,7 +57,8 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	case failed:
 		l.failing += 1.0 / failingSpan
 	case s.penalty.Load() != 0 && 2*s.weight <= m.weight:
-		// The queue of a slow backend says nothing about the room at the others, unless that backend is most of the pool.
+		// Skip the sample. A queue at a slow backend does not show whether the others have spare capacity. (If the slow
+		// backend has most of the pool's weight, its samples do count.)
 	case o.Latency >= 0 && o.Result != Rejected && !s.isLongPoll(o):
 		isHealthy := m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved()
 		l.addLatency(o.Latency+o.Queued, now, isHealthy)

@@ -49,7 +49,7 @@ func Find(c *config.Config, files map[string][]byte, builders map[string]stock.B
 	}
 	s.otherPaths()
 	guards := guardsOf(c)
-	// The first pass takes a few steps for each guard. The second one compares it with other routes.
+	// The first pass runs the cheap tests on all guards. The second pass compares each guard with the other routes.
 	for _, pass := range [][]func(*guard){{s.similarPaths, s.otherMethods, s.otherHost, s.otherListeners, s.futileCondition},
 		{s.earlierRoutes, s.rewrites}} {
 		for _, g := range guards {
@@ -90,7 +90,7 @@ type outcome struct {
 	checks    []check     // the checks that apply to the request
 }
 
-// receive returns the outcome of a request without its route.
+// receive begins the outcome of a request. It does not select a route yet.
 func (s *search) receive(r request) outcome {
 	s.steps--
 	host, _ := h1.ParseAuthority(r.host)
@@ -121,7 +121,8 @@ func (s *search) send(r request) outcome {
 func (s *search) checksFor(o outcome, filters []config.FilterSpec) (all []check) {
 	for i := range filters {
 		if f := &filters[i]; isCheck(*f) && s.applies(f, o) {
-			if _, known := s.checks[f]; !known { // the text of 10 000 users takes milliseconds
+			// Cache the result, because formatting the settings of a filter with 10 000 users takes milliseconds.
+			if _, known := s.checks[f]; !known {
 				s.checks[f] = checkOf(f)
 			}
 			all = append(all, s.checks[f])
@@ -130,7 +131,7 @@ func (s *search) checksFor(o outcome, filters []config.FilterSpec) (all []check)
 	return all
 }
 
-// applies reports whether a request meets the when and unless of a filter.
+// applies reports whether a filter's `when` and `unless` conditions let it run for a request.
 func (s *search) applies(f *config.FilterSpec, o outcome) bool {
 	if !f.IsConditional() {
 		return true
@@ -173,7 +174,8 @@ func (s *search) missedBy(g *guard, o outcome) string {
 	return pools[0]
 }
 
-// report adds the note for a request that the guard misses. as is the path that the backend receives, if it differs.
+// report adds a note about a request that gets around the guard. If the backend receives a different path from the
+// requested one, the argument named as holds that path.
 func (s *search) report(g *guard, o outcome, as, hint string) {
 	without := "although this route rejects similar requests"
 	switch {

@@ -17,7 +17,7 @@ type guard struct {
 	checks   []check       // the checks that a request must pass, if kind is authorizes
 
 	filter     *config.FilterSpec // the guard's only check, if that check is conditional
-	exceptions *config.FilterSpec // a copy of filter with its when conditions removed
+	exceptions *config.FilterSpec // a copy of filter without its `when` conditions
 }
 
 type kind int
@@ -31,7 +31,7 @@ const (
 func guardsOf(c *config.Config) (all []*guard) {
 	for l := range writtenListeners(c) {
 		for _, g := range conditionalGuards(guard{match: &config.Match{Listener: []string{l.Name}}}, l.Filters) {
-			if len(g.filter.When) > 0 { // or else it applies to all routes
+			if len(g.filter.When) > 0 { // without `when`, the filter applies to all of the listener's routes
 				all = append(all, g)
 			}
 		}
@@ -63,7 +63,8 @@ func guardsOf(c *config.Config) (all []*guard) {
 	return all
 }
 
-// writtenListeners omits the listeners that stand for the further addresses of another one.
+// writtenListeners yields each listener once, as the configuration file lists it. It skips the listeners, such as
+// web:8080, that the parser generates for additional bind addresses.
 func writtenListeners(c *config.Config) iter.Seq[*config.Listener] {
 	return func(yield func(*config.Listener) bool) {
 		for i, l := range c.Listeners {
@@ -74,7 +75,8 @@ func writtenListeners(c *config.Config) iter.Seq[*config.Listener] {
 	}
 }
 
-// conditionalGuards returns a guard for each entry in the when of each check that has conditions.
+// conditionalGuards returns the guards for the checks that have conditions: one for each entry in a check's `when`
+// list.
 func conditionalGuards(owner guard, filters []config.FilterSpec) (all []*guard) {
 	for i := range filters {
 		f := &filters[i]
@@ -95,8 +97,8 @@ func conditionalGuards(owner guard, filters []config.FilterSpec) (all []*guard) 
 	return all
 }
 
-// narrowed returns m combined with the conditions that when sets. The result is not their exact intersection, and
-// serves only to guess requests.
+// narrowed combines m with the conditions in one entry of a `when` list. The result is not their exact intersection,
+// and serves only to guess requests.
 func narrowed(m, when config.Match) *config.Match {
 	m.Listener, m.Host, m.SNI = either(m.Listener, when.Listener), either(when.Host, m.Host), either(when.SNI, m.SNI)
 	m.Path, m.Method, m.Client = either(when.Path, m.Path), either(when.Method, m.Method), either(when.Client, m.Client)
@@ -124,7 +126,7 @@ func (g *guard) isNotFound() bool {
 	return g.isAbsolute() && (g.route.Respond.Status == 404 || g.route.Respond.Status == 410)
 }
 
-// stops reports whether the guard gets the request.
+// stops reports whether the request reaches the guard's route and goes through all of the guard's checks.
 func (g *guard) stops(o outcome) bool {
 	skipped := func(c check) bool { return !slices.Contains(o.checks, c) }
 	return o.rule != nil && (g.route == nil || o.rule.Config == g.route) && !slices.ContainsFunc(g.checks, skipped)

@@ -10,7 +10,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// index finds the routes that concern a guard, so that 10 000 routes need no 50 million comparisons.
+// index finds the routes that are relevant to a guard. Without it, comparing 10 000 routes with each other would take
+// 50 million steps.
 type index struct {
 	listeners  []*config.Listener // the listeners that have routes
 	forwarding map[place][]*route.Rule
@@ -27,7 +28,7 @@ type index struct {
 // place is a pool, a host and the first segment of a path.
 type place struct{ pool, host, segment string }
 
-// Values of the fields of a place.
+// These special values can appear in the fields of a place.
 const (
 	several = "*" // the routes that match more than one value
 	every   = ""  // all routes
@@ -112,7 +113,7 @@ func (s *search) overlapping(g *guard) (all []*route.Rule) {
 // rewritingFor returns the routes with a rewrite that may lead to the backends of a guard.
 func (s *search) rewritingFor(g *guard, host string) (all []*route.Rule) {
 	hosts := []string{every}
-	if g.kind == refuses { // it has no pool
+	if g.kind == refuses { // a rejecting route has no pool, so search by host instead
 		hosts = []string{host, several}
 	}
 	for _, pool := range g.poolKeys() {
@@ -131,12 +132,13 @@ func (g *guard) poolKeys() []string {
 	return slices.Clip(g.pools)
 }
 
-// servesAnyHost reports whether a route without a host has the pool of this one.
+// servesAnyHost reports whether one of r's pools is also used by a route that is not limited to specific hosts.
 func (s *search) servesAnyHost(r *config.Route) bool {
 	return slices.ContainsFunc(poolsOf(r), func(pool string) bool { return len(s.forwarding[place{pool, several, every}]) > 0 })
 }
 
-// hostsFor returns the hosts to try a guard with: its own, or else those by which its backends can be reached.
+// hostsFor returns the host names with which to test a guard. These are the guard's own hosts. If it has none, they are
+// unknownHost and the hosts under which its backends can be reached.
 func (s *search) hostsFor(g *guard) (names []string) {
 	hosts := g.match.Host
 	if len(hosts) == 0 {

@@ -13,8 +13,9 @@ import (
 )
 
 // The proxy skips a route that would redirect a request to its own URL, so `redirect: { scheme: https }` is safe on all
-// listeners. This file finds what that rule cannot repair: routes that redirect to each other, a path that grows with each
-// redirect, a fixed response with its own Location, and a skipped route after which no other one serves the URL.
+// listeners. This file finds the problems that remain: routes that redirect to each other, a path that grows with each
+// redirect, a fixed response whose Location header points to itself, and a URL that no route serves once the redirect
+// is skipped.
 
 // maxRedirects is the number of redirects after which browsers give up.
 const maxRedirects = 20
@@ -52,7 +53,8 @@ func (s *search) tryRedirect(rule *route.Rule) (message, hint string) {
 	return "", ""
 }
 
-// follow acts as a browser. Its message omits the query and the headers of the request, which may have secrets.
+// follow follows redirects as a browser would, and describes the problem if there is one. The message omits the
+// request's query and headers, which may contain secrets.
 func (s *search) follow(first *route.Rule, r request) (message, hint string) {
 	if !first.IsOn(r.listener.Name) {
 		return "", ""
@@ -72,7 +74,9 @@ func (s *search) follow(first *route.Rule, r request) (message, hint string) {
 		}
 		before := o.authority.Name
 		o = s.send(next)
-		if o.authority.Name != before && o.named.ID == nil { // another server may have that host
+		// Stop if the redirect leads to a host that the route does not name, because another server may serve that
+		// host.
+		if o.authority.Name != before && o.named.ID == nil {
 			return "", ""
 		}
 	}
@@ -89,7 +93,7 @@ func (s *search) isDeadEnd(skipped *route.Rule, o outcome) bool {
 	}
 	to := skipped.Config.Redirect
 	if to.Host == "" && to.Path == "" && (to.Scheme == "" || o.listener.TLS == nil) {
-		return false // it only cleans some URLs, and this is not one of them
+		return false // the route only tidies up some URLs, and this URL needs no change
 	}
 	isHostKnown := slices.Contains(skipped.Config.Match.Host, o.host) || to.Host == o.host
 	return !slices.ContainsFunc(s.router.Rules, func(other *route.Rule) bool {
@@ -127,7 +131,8 @@ func fixedLocation(r *config.Respond) (location string) {
 	return location
 }
 
-// redirected returns the next request of a browser. It fails if there is none, or if no listener is known to get it.
+// redirected returns the request that a browser would send after the redirect in o. ok is false if there is no redirect
+// to follow, or if it is unclear which listener would get the new request.
 func (s *search) redirected(o outcome) (next request, ok bool) {
 	if !redirects(o.rule) || o.method != "GET" { // a browser may change other methods
 		return next, false
@@ -152,15 +157,17 @@ func (s *search) redirected(o outcome) (next request, ok bool) {
 	return next, next.listener != nil
 }
 
-// listenerFor returns the listener of a URL, or nil. The only listener of a scheme counts as being at the default port,
-// because a container or a firewall often maps that port to it.
+// listenerFor returns the listener that serves a URL's scheme and port, or nil. If the URL has no port and only one
+// listener uses the scheme, that listener matches whatever its port is. A container or a firewall often maps the
+// default port to it.
 func (s *search) listenerFor(scheme, port string) *config.Listener {
 	all := slices.DeleteFunc(slices.Clone(s.listeners), func(l *config.Listener) bool { return string(l.Protocol) != scheme })
 	if port != "" || len(all) > 1 {
 		port = cmp.Or(port, fmt.Sprint(urlpath.DefaultPort(scheme)))
 		all = slices.DeleteFunc(all, func(l *config.Listener) bool { return fmt.Sprint(l.Bind.Port()) != port })
 	}
-	if len(all) == 0 || all[0].WrittenName() != all[len(all)-1].WrittenName() { // only DNS knows which of them it is
+	// If several listeners fit, DNS decides which one gets the request, so the answer is unknown here.
+	if len(all) == 0 || all[0].WrittenName() != all[len(all)-1].WrittenName() {
 		return nil
 	}
 	return all[0]

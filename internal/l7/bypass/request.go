@@ -26,13 +26,13 @@ type request struct {
 	header             l7.Header
 }
 
-// The values of a request for which a route has no condition (RFC 2606, RFC 5737).
+// Guessed requests use these reserved values (RFC 2606, RFC 5737) where no route condition requires a particular one.
 const unknownHost = "any.example"
 
 var stranger = netip.MustParseAddr("203.0.113.1")
 
-// requestFor returns a request without a path that is likely to meet all these matches. It fails if they have no
-// listener in common.
+// requestFor builds a request that is likely to satisfy all the given matches. The caller fills in the path. ok is
+// false if the matches have no listener in common.
 func (s *search) requestFor(matches ...*config.Match) (_ request, ok bool) {
 	r := request{client: stranger, method: "GET", host: unknownHost}
 	listeners, query := slices.Clone(s.listeners), url.Values{}
@@ -60,7 +60,7 @@ func (s *search) requestFor(matches ...*config.Match) (_ request, ok bool) {
 	if len(listeners) == 0 {
 		return r, false
 	}
-	// The plain listener of a site often only redirects.
+	// Prefer an HTTPS listener, because a site's plain HTTP listener often only redirects.
 	r.listener = listeners[max(0, slices.IndexFunc(listeners, func(l *config.Listener) bool { return l.Protocol == config.ListenHTTPS }))]
 	if len(cookies) > 0 { // lbctl explain takes one value for each header
 		r.header.Add("cookie", strings.Join(cookies, "; "))
@@ -166,7 +166,8 @@ func (s *search) samples(conditions []string) (paths []string) {
 	return paths
 }
 
-// textsOf returns at least one text, each for another alternative of a valid pattern.
+// textsOf returns sample texts for a regular expression, covering its different alternatives. It always returns at
+// least one.
 func textsOf(pattern string) []string {
 	re, err := syntax.Parse(pattern, syntax.Perl)
 	if err != nil {
@@ -231,13 +232,13 @@ func sampleOfClass(ranges []rune) string {
 	return ""
 }
 
-// combinations returns paths that may meet the conditions of two samples.
+// combinations merges two sample paths in several ways, to guess a path that meets the conditions behind both.
 func combinations(a, b string) []string {
 	return append(withTails(a, b), withTails(b, a)...)
 }
 
-// withTails returns a path, and that path followed by each tail of another one: /a/b/c and /a/c for /a and /b/c. The tails
-// also replace an x at its end, which stands for any text.
+// withTails returns path, and path followed by each suffix of other that begins with a slash. For example, /a and /b/c
+// give /a, /a/b/c and /a/c. A final "x" in path stands for any text, so each suffix is also tried in place of that "x".
 func withTails(path, other string) []string {
 	all := []string{path}
 	for i := range len(other) {

@@ -181,7 +181,8 @@ func (s *search) earlierRoutes(g *guard) {
 		if s.steps < 0 {
 			return
 		}
-		// The routes without a host are often those of a default server, which do not concern the other servers.
+		// A guard without a host often belongs to a default site, and is not meant to protect the sites that have their
+		// own hosts and pools.
 		if g.isAbsolute() && len(g.match.Host) == 0 && len(earlier.Config.Match.Host) > 0 && !s.servesAnyHost(earlier.Config) {
 			continue
 		}
@@ -198,8 +199,9 @@ func (s *search) earlierRoutes(g *guard) {
 	}
 }
 
-// crossing returns a request for the guard that an earlier route takes. There is none if that route lies within the scope
-// of the guard, as /admin/login does in /admin: that is the usual way to write an exception.
+// crossing looks for a request that matches the guard, but is taken by the earlier route instead. It finds none if that
+// route lies within the guard's scope, as /admin/login lies within /admin, because that is the usual way to write an
+// exception.
 func (s *search) crossing(g *guard, scope, earlier *route.Rule) (_ outcome, found bool) {
 	m := &earlier.Config.Match
 	both, ok := s.requestFor(g.match, m)
@@ -228,8 +230,8 @@ func (s *search) crossing(g *guard, scope, earlier *route.Rule) (_ outcome, foun
 	return outcome{}, false
 }
 
-// rewrites tries requests that another route turns into those of the guard. A path that responds with 404 is
-// often meant to be reached only in this way, like an internal location of nginx.
+// rewrites looks for requests that another route rewrites into guarded ones. It skips guards that respond with 404.
+// Their paths are often meant to be reached only through a rewrite, like an internal location in nginx.
 func (s *search) rewrites(g *guard) {
 	if g.kind == selects || g.isNotFound() || len(s.rewriting) == 0 {
 		return
@@ -271,7 +273,8 @@ func (s *search) withoutRewrite(g *guard, target request) (_ outcome, found bool
 	return o, ok && open.host == guarded.host && open.path == guarded.path
 }
 
-// rewriteInto returns a request that a route turns into one like target, and what the backend receives.
+// rewriteInto looks for a request that rule rewrites into a guarded request like target. The second result is the
+// rewritten path, with the host if that changes too. It is "" if no such request was found.
 func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outcome, as string) {
 	r, ok := s.requestFor(&rule.Config.Match)
 	if !ok || len(rule.Config.Match.Client) > 0 {
@@ -294,7 +297,8 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 			if guarded := s.send(direct); !g.stops(guarded) || s.isElsewhere(guarded, rule) {
 				continue
 			}
-			// Without a path, the guard is about a host, and the route is an exception unless it leads there from another one.
+			// A rewrite from another host always counts as a bypass. Within one host, it counts only if the guard names
+			// paths. If the guard covers the whole host, the route is taken as a deliberate exception.
 			if direct.host != r.host {
 				return o, direct.host + direct.path
 			} else if len(g.match.Path) > 0 && !s.covers(g, o) {
@@ -305,9 +309,9 @@ func (s *search) rewriteInto(g *guard, target request, rule *route.Rule) (_ outc
 	return outcome{}, ""
 }
 
-// isElsewhere reports whether a guarded request reaches a different resource than the route open does with the same
-// path. For example, if /app is stripped, the guard for /app/admin protects the backends' /admin. A rejecting route
-// protects the pool of the next route that matches.
+// isElsewhere reports whether the same path leads to different resources through the guard and through the unguarded
+// route (open). For example, if /app is stripped, the guard for /app/admin protects the backends' /admin. A rejecting
+// route protects the pool of the next route that matches.
 func (s *search) isElsewhere(guarded outcome, open *route.Rule) bool {
 	for _, r := range s.router.Rules[guarded.rule.Position:] {
 		s.steps--
@@ -335,7 +339,7 @@ func (s *search) upstream(o outcome) (_ request, ok bool) {
 	return o.request, true
 }
 
-// rewriter builds a filter if it is the stock one for paths. Others may need a running proxy.
+// rewriter builds a filter only if it is the stock filter that rewrites paths. Other filters may need a running proxy.
 func (s *search) rewriter(spec *config.FilterSpec) l7.Filter {
 	f, built := s.rewriters[spec]
 	if !built && isRewrite(*spec) {

@@ -105,7 +105,7 @@ type thread struct {
 	unused     freelist.List[flight, *flight]
 	readers    freelist.List[Reader, *Reader]
 	fetches    freelist.List[fetch, *fetch]
-	fields     []l7.Field // scratch space for the header fields of one message, see keep
+	fields     []l7.Field // scratch space for one message's headers, see recycleFields
 	Counts     cacheCounts
 	sender     invalidationSender
 	fromOwners map[*fetch]struct{} // fetches that have an exchange with another node

@@ -20,7 +20,7 @@ type directBody struct {
 // bodyWindow selects the bytes of a fetched body that its request gets.
 type bodyWindow struct {
 	skip, left int64
-	limited    bool // left applies
+	limited    bool // if false, the field left is ignored and the window has no end
 }
 
 // trim returns the selected part of the next piece, and whether that is the last one.

@@ -75,7 +75,7 @@ type fetch struct {
 	forAll   bool          // it replaces a failed fetch, so requests on other threads may wait for its head
 	reviewer loop.Timer
 	readAt   time.Duration // loop time at which it last had a reader
-	reviews  bool          // RunLater reviews the fetch
+	reviews  bool          // the next RunLater must call review
 
 	pending   []byte // body bytes for which the store has no room yet
 	timer     loop.Timer
@@ -83,8 +83,8 @@ type fetch struct {
 	size      int64         // body bytes received so far
 	openEnded bool          // the length of the body is unknown
 	bodyEnded bool          // the body is complete
-	begins    bool          // RunLater begins the exchange
-	cancelled bool          // RunLater ends the exchange
+	begins    bool          // the next RunLater must begin the exchange
+	cancelled bool          // the next RunLater must end the exchange
 	scheduled bool          `recycle:"keep"` // queued on the loop; survives Reset
 }
 
@@ -230,7 +230,7 @@ func (f *fetch) begin() {
 		r.Route, r.Pool, r.Filters, r.Mirror, r.Parsed = f.route, f.pool, &f.cache.inner, f.mirror, f.parsed
 	}
 	if !f.refreshes {
-		r.Affinity = f.backend // other backends may have other validators
+		r.Affinity = f.backend // prefer the same backend, because others may have different validators
 	}
 	r.HasFallback = f.refreshes && f.object.UseOnError(t.Loop.Time())
 	t.Start(f, &r)
@@ -296,7 +296,7 @@ func (f *fetch) SendHead(res *l7.Response, end bool) {
 
 func (f *fetch) SendBody(p []byte, end bool) {
 	switch r := f.requester(); {
-	case f.owner.failed: // the text of an error
+	case f.owner.failed: // discard the body, which is only an error message
 	case f.fill != nil && f.owner.repeated < f.owner.repeats:
 		f.sendRepeated(p, end)
 	case f.fill != nil:
@@ -328,7 +328,7 @@ func (f *fetch) SendTrailers(h l7.Header) {
 		r.x.UpstreamTrailers(h)
 		return
 	}
-	f.SendBody(nil, true) // the store has no trailers
+	f.SendBody(nil, true) // end the body and drop the trailers, which cannot be stored
 }
 
 func (f *fetch) Abort(e *l7.Error) {

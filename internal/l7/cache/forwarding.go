@@ -47,7 +47,8 @@ func (r *Reader) appendForwarding(key []byte) []byte {
 func (r *Reader) appendPort(key []byte) []byte {
 	s := &r.x.Session
 	port := httpmsg.ClientPort(s)
-	if port == urlpath.PortOf(r.x.Authority, s.Scheme()) && !r.cache.edits { // a filter may change the host
+	// If filters edit requests, always append the port, because a filter may change the host in the URL.
+	if port == urlpath.PortOf(r.x.Authority, s.Scheme()) && !r.cache.edits {
 		return key
 	}
 	return strconv.AppendUint(append(key, "\x00port="...), uint64(port), 10)

@@ -61,7 +61,7 @@ func (r *Reader) load(o cachestore.Object) bool {
 	r.stored, _ = httpcache.ReadObject(head[1:])
 	r.length = o.Length()
 	r.received, r.backend = int64(binary.LittleEndian.Uint64(head[receivedAt:])), binary.LittleEndian.Uint64(head[backendAt:])
-	if end := o.Expires(); end.Before(expiry(&r.stored)) { // a soft purge
+	if end := o.Expires(); end.Before(expiry(&r.stored)) { // a soft purge has made the response stale early
 		r.stored.Expire(end)
 		r.received = 0
 	}

@@ -46,7 +46,7 @@ type heldBody struct {
 	network networkIndex
 	head    int   // segment that holds the object's head
 	charged int32 // number of segments charged to the client
-	adds    bool  // a charged segment was not pinned before
+	adds    bool  // this response was the first to pin at least one of its segments
 }
 
 type heldPiece struct {
@@ -293,7 +293,8 @@ func (h *heldBody) sent(offset int64) {
 	}
 	h.releasePiece(&h.pieces[h.first])
 	h.first++
-	if h.first*2 > len(h.pieces) { // the list of an endless body must not grow
+	// Drop the released pieces from the list, so that the list does not grow forever for an endless body.
+	if h.first*2 > len(h.pieces) {
 		h.pieces, h.first = append(h.pieces[:0], h.pieces[h.first:]...), 0
 	}
 }

@@ -120,7 +120,9 @@ func (s *invalidationSender) send(n *peers.Node) {
 	cursor := s.store.Confirmed(n.Name)
 	names, upTo, lost := s.store.Unconfirmed(n.Name, MaxNames)
 	if len(names) == 0 && !lost {
-		return // another thread just got the confirmation; an empty message could fail, and no later message would clear that failure
+		// Another thread has just received the confirmation. Do not send an empty message: if it failed, there would be
+		// no later message to clear that failure.
+		return
 	}
 	text := allNames
 	if !lost {

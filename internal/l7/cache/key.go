@@ -198,7 +198,7 @@ func (r *Reader) removeIgnored() {
 	r.request.Target = unsafe.String(unsafe.SliceData(r.queryText[from:]), len(r.queryText)-from)
 }
 
-// appendWithout appends target, leaving out the query parameters whose names match an entry in the list without. A
+// appendWithout appends target, leaving out the query parameters whose names match an entry in the `without` list. A
 // parameter that contains a semicolon is kept, because some backends treat the semicolon as the start of another
 // parameter.
 func appendWithout(dst []byte, target string, without []string) []byte {

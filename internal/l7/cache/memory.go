@@ -11,8 +11,8 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/memlimit"
 )
 
-// OpenMemory returns the memory that the caches of all workers of a node share. It reuses the existing memory, kept, if
-// its size and layout still fit. Otherwise it creates new memory.
+// OpenMemory returns the cache memory that all workers on a node share. The argument kept is the existing memory, which
+// is reused if its size and layout still fit. Otherwise OpenMemory creates new memory.
 func OpenMemory(c *config.Config, kept *os.File) (*os.File, error) {
 	size := cacheSize(c)
 	if kept != nil && cachestore.Fits(kept, size) {

@@ -72,7 +72,9 @@ func newRouteCache(c *config.Route, filters []engine.Filter, at int, store *cach
 		}
 	}
 	r.shape = shapeOf(s, shaping, files)
-	if f := c.Files; f != nil { // all folders have the same pool
+	// All routes that serve files share one pool, so the pool's name does not tell them apart. Add the folder's
+	// settings to the key.
+	if f := c.Files; f != nil {
 		r.shape += fmt.Sprintf("%q %q %q %q", f.Root, f.Index, f.Fallback, c.FolderPrefixes())
 	}
 	return r

@@ -80,7 +80,9 @@ func (r *Reader) serve(o cachestore.Object, state cachestore.State, now time.Tim
 	case state != cachestore.Whole && (len(ranges) > 1 || len(ranges) == 1 && ranges[0].Offset > o.Size()+maxLead):
 		return r.pass(httpcache.TooLarge)
 	case !r.sendsBody():
-	case o.InParts() && !r.wantsPart() && len(r.vary.names) > 0: // servers do not compress ranges
+	// The object was assembled from range responses, which servers do not compress. This client wants the whole body,
+	// so fetch it again to get the right variant.
+	case o.InParts() && !r.wantsPart() && len(r.vary.names) > 0:
 		return r.refetch(now)
 	case state != cachestore.Whole || b.length > cacheChunk || !o.InOnePiece():
 		return r.pinAndBegin(now)
@@ -117,7 +119,7 @@ func (r *Reader) begin(now time.Time) {
 	if ranges := b.answer.Ranges(); len(ranges) == 1 {
 		b.offset, b.end = b.wanted(0)
 	} else if len(ranges) > 1 {
-		b.end = 0 // each part sets it
+		b.end = 0 // set later, as each part of the multipart response begins
 	}
 	if !b.held.done {
 		r.readAlong()
@@ -358,7 +360,7 @@ func (r *Reader) awaitBody(state cachestore.State, found bool) {
 	b := &r.Body
 	b.waits = true
 	switch {
-	case b.Object.State() == cachestore.Broken: // maybe since state was read
+	case b.Object.State() == cachestore.Broken: // check again: the fetch may have failed after the caller read state
 		r.failures++
 		r.loseObject()
 		r.schedule()

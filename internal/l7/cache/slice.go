@@ -103,7 +103,7 @@ func (f *fetch) storeHead(o *httpcache.Object, res *httpcache.Response, part htt
 func (f *fetch) refuseParts(reason httpcache.Reason, status int, now time.Time) {
 	until := now.Add(uncacheableFor)
 	switch {
-	case status == 416: // it concerns only the range of this client
+	case status == 416: // only this client's range was invalid, so other requests may try at once
 		until = now
 	case reason == httpcache.Full:
 		until = now.Add(brokenFor)

@@ -34,7 +34,8 @@ func (f *fetch) take(res *l7.Response, end bool, now time.Time) {
 	}
 	f.count(FetchStored)
 	f.cache.observe(httpcache.None)
-	if f.owner.node != nil && !end { // the backend may have to send the rest
+	// Keep the head, in case the owner fails midway and the rest of the body must come from the backend.
+	if f.owner.node != nil && !end {
 		f.object, f.total = object, res.Length
 		f.stored = f.copyFields(f.stored[:0], httpcache.AppendStored(nil, res.Header, now))
 	}
@@ -88,7 +89,7 @@ func (f *fetch) relay(res *l7.Response, response *httpcache.Response, reason htt
 	case len(ranges) == 1 && ranges[0].Offset <= maxLead && !end:
 		f.window = bodyWindow{skip: ranges[0].Offset, left: ranges[0].Length, limited: true}
 	case answer.Status == res.Status || answer.Status == 304:
-	case f.opens: // the backend sends no ranges
+	case f.opens: // we asked for a range, but the backend sent the whole response
 		answer = httpcache.Answer{Status: res.Status}
 	default:
 		r.starts = maxStarts
@@ -118,7 +119,8 @@ func (f *fetch) refuse(reason httpcache.Reason, status int, now time.Time) {
 	switch {
 	case claim == nil:
 	case reason == httpcache.Authorization && len(f.key) == f.baseEnd:
-		claim.Break() // others share the key, and may get a response that is stored
+		// Do not mark the key as uncacheable. Other clients use the same key, and their responses may be storable.
+		claim.Break()
 	case reason == httpcache.Full, status >= 500:
 		claim.Refuse(now.Add(brokenFor), uint8(reason))
 	default:
@@ -164,9 +166,9 @@ func (f *fetch) keep(o *httpcache.Object, fields []l7.Field, last fetchRecord) (
 	return claim.Keep(t.Scratch, f.meta(o, fields, 0))
 }
 
-// lastFetch describes a fetch whose head is being stored now. It reads the real clock, because waiting requests compare
-// this time with their own start. The loop's cached time could make the response look older than a request on another
-// thread.
+// lastFetch describes a fetch whose head is being stored now. It calls time.Now instead of using the loop's cached
+// time, which lags slightly. Reader.waitedForIt tests whether the response arrived after a waiting request began. With
+// the cached time, that test could wrongly fail for a request that has just begun on another thread.
 func (f *fetch) lastFetch() fetchRecord {
 	return fetchRecord{received: time.Now().UnixNano(), backend: f.backend}
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// breaker takes a device out of use if more than a fifth of its recent operations fail, or
-// five in a row. It then tests the device after a rest, so that no request has to.
+// breaker takes a device out of use if more than a fifth of its recent operations fail, or five in a row. After a rest
+// period, the breaker tests the device itself, so that no client request has to serve as the test.
 type breaker struct {
 	score  atomic.Int64 // a failure adds failurePoints, a success subtracts one
 	out    atomic.Bool

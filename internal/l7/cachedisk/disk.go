@@ -132,8 +132,8 @@ const (
 // Count returns how often an event happened in this process.
 func (d *Disk) Count(e Event) uint64 { return d.counts[e].Load() }
 
-// Own sets the number that marks the tables of this cache. Tables with another one are ignored.
-// Call it before Tables and Batch.
+// Own sets the owner ID that this cache writes into its segment tables. Tables with a different ID are ignored. Call
+// Own before Tables and Batch.
 func (d *Disk) Own(owner uint64) { d.owner = owner }
 
 // Open starts the use of a file. It does not access the device.

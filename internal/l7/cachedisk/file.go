@@ -45,7 +45,9 @@ func allocate(f *os.File, size int64) error {
 	}
 	err = unix.Fallocate(int(f.Fd()), 0, 0, size)
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		return f.Truncate(size) // such as ZFS: a full file system shows at a write
+		// Some file systems, such as ZFS, cannot reserve space. There, a lack of space is noticed only at a later
+		// write.
+		return f.Truncate(size)
 	}
 	if err == nil {
 		return nil

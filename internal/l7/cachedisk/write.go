@@ -13,7 +13,7 @@ const (
 	// memory nor delays eviction.
 	batches = 2
 
-	// queueLength has room for all batches, and for functions of the caller.
+	// queueLength leaves room for all batches, and for the functions that callers pass to Queue.
 	queueLength = batches + 2
 
 	maxBatch = 3 << 20 // bytes
@@ -132,7 +132,7 @@ func (d *Disk) Close() error {
 	}
 }
 
-// segment is the one that this process writes. It belongs to the writing goroutine.
+// segment is the disk segment that this process is currently writing. Only the writing goroutine uses it.
 type segment struct {
 	open   bool
 	number uint64 // index in the ring of segments

@@ -58,7 +58,7 @@ type disk struct {
 	number  uint64
 	shared  *diskState
 	seed    siphash.Key
-	memory  uint64 // identifies the memory
+	memory  uint64 // ID of the shared memory area, as in diskHeader
 
 	joined    atomic.Bool // the file belongs to this memory, so purges are written to it
 	ready     atomic.Bool // the disk's records are in the index, so new ones may be written
@@ -147,14 +147,16 @@ func (d *disk) load() error {
 		return err
 	}
 	d.Own(file)
-	d.s.use(d.shared.dirty.fill) // the disk may be new, or a process was killed while it wrote pages
+	// Rewrite all pages of the invalidation table. The disk may be new, or a process may have been killed while writing
+	// them.
+	d.s.use(d.shared.dirty.fill)
 	d.joined.Store(true)
 	loaded := false
 	d.s.use(func() { loaded = d.shared.file.Load() == file })
 	if loaded {
 		return nil
 	}
-	last, sequences := uint64(0), map[uint64]uint64{} // by segment
+	last, sequences := uint64(0), map[uint64]uint64{} // sequences is keyed by segment number
 	for r, err := range d.Tables() {
 		if err != nil {
 			return err
@@ -163,7 +165,7 @@ func (d *disk) load() error {
 		sequences[cachedisk.SegmentOf(r.Place)] = r.Sequence
 		older := func(place uint64) bool { return sequences[cachedisk.SegmentOf(place)] <= r.Sequence }
 		if !d.s.use(func() { d.s.noteCopy(r.Label); d.insert(r.Hash, r.Place, 0, older) }) {
-			return nil // the process ends
+			return nil // the store is closed
 		}
 	}
 	d.s.use(func() {

@@ -92,7 +92,9 @@ func (c *copies) add(d *disk, o Object) {
 		return
 	}
 	label := d.s.labelOf(o.Key())
-	d.s.noteCopy(label) // before the check, see disk_invalidate.go
+	// Add the URL to the Bloom filter before checking for invalidations. disk_invalidate.go explains why the order
+	// matters.
+	d.s.noteCopy(label)
 	if !d.s.invalidated(o) && pack(c.batch, o) {
 		c.batch.Label(label)
 		c.fetched = append(c.fetched, o.r.fetched)
@@ -122,7 +124,7 @@ func pack(batch *cachedisk.Batch, o Object) bool {
 	if p == nil {
 		return false
 	}
-	checked := o.r.checked.Load() // before the expiry, as in copyOn
+	checked := o.r.checked.Load() // must be loaded before expires; copyOn explains why
 	words := [packedWords]uint64{o.shape.lengths(), o.r.version, uint64(o.r.fetched), uint64(o.r.length),
 		uint64(o.r.size.Load()), checked, uint64(o.r.expires.Load()), o.s.diskMark(o)}
 	for i, word := range words {
@@ -159,7 +161,7 @@ func (s *Store) unpack(p, key []byte, hash uint64) (c unpacked, ok bool) {
 	part := func(from, to uint32) []byte { return rest[int64(from)-recordSize : int64(to)-recordSize] }
 	tags := part(shape.tags, shape.head)
 	checked, expires, purged := s.review(words[5], key, tags)
-	mark := s.header.invalidClock.Load() // before the table
+	mark := s.header.invalidClock.Load() // load the clock before reading the table (step C1 in invalidate.go)
 	purged = purged || s.lastInvalidation(s.diskSince, (*sinceBucket).latest, key, tags) > words[7]
 	c.head, c.body = part(shape.head, shape.body), rest[int64(shape.body)-recordSize:]
 	c.blank = blank{key: key, hash: hash, version: words[1], born: checked, mark: mark, started: time.Unix(0, int64(words[2])),

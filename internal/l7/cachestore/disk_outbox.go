@@ -20,7 +20,8 @@ const (
 	savedPeers  = 16
 	savedRing   = savedPeers + maxPeers*int64(unsafe.Sizeof(peer{}))
 
-	_ = uint(cachedisk.HeaderSize - cachedisk.Unit - outboxPlace - savedRing - savedNames*8) // it fits into the header
+	// This line fails to compile if the saved outbox does not fit into the disk's header.
+	_ = uint(cachedisk.HeaderSize - cachedisk.Unit - outboxPlace - savedRing - savedNames*8)
 )
 
 // savedOutbox is an outbox in its on-disk format, or nil if there is none.
@@ -39,7 +40,9 @@ func (s *Store) copyOutbox() savedOutbox {
 		return nil
 	}
 	o := make([]byte, savedPeers)
-	for i := range s.peers { // first, so that no node has confirmed more than the copy has
+	// Copy the peers before the names. Otherwise a peer could appear to have confirmed more names than the copy
+	// contains.
+	for i := range s.peers {
 		o = binary.NativeEndian.AppendUint64(o, s.peers[i].id.Load())
 		o = binary.NativeEndian.AppendUint64(o, s.peers[i].confirmed.Load())
 	}
@@ -115,7 +118,8 @@ func (o savedOutbox) restore() (ring []byte) {
 	if first == 0 {
 		return ring
 	}
-	for at := int64(savedPeers - 8); at < savedRing; at += int64(unsafe.Sizeof(peer{})) { // announced, then each confirmed
+	// The loop visits the count of announced names first, and then each peer's count of confirmed names.
+	for at := int64(savedPeers - 8); at < savedRing; at += int64(unsafe.Sizeof(peer{})) {
 		if number := binary.NativeEndian.Uint64(o[at:]); number >= first {
 			binary.NativeEndian.PutUint64(o[at:], number+outboxSize)
 		}

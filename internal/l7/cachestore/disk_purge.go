@@ -124,7 +124,8 @@ func readInherited(f cachedisk.File) *inherited {
 			in.last = max(in.last, n)
 		}
 	}
-	// An order that was lost may have concerned any object.
+	// If a purge order is missing from the disk, there is no telling what it removed. Replace it with a purge of
+	// everything.
 	for n := in.last; n > 0 && in.last-n < ringSize; n-- {
 		if o := &in.orders[n%ringSize]; o.number.Load() != n {
 			o.kind.Store(uint64(ScopeAll))

@@ -75,7 +75,9 @@ func (s *Store) resolve(lane uint8, at *atomic.Uint64, e entry, hash uint64, key
 			if state := o.State(); (state == Filling || state == Whole) && !s.purged(o) {
 				return state, o
 			}
-			replace(at, e, 0) // under the pin, so that e is still this record
+			// Remove the entry before releasing the pin. After the release, e could refer to a new record at the same
+			// position.
+			replace(at, e, 0)
 			o.Release()
 			return Missing, Object{}
 		default:

@@ -57,13 +57,24 @@ type entry uint64
 type kind uint64
 
 const (
-	kindEmpty     kind = iota
-	kindGhost          // a record of this tag was evicted from here; the place is free
-	kindDisk           // a disk holds a record with this tag; place: disk (3 bits) and unit (32 bits)
-	kindTentative      // a claim that others may still cancel; place: a unique number, see claimNumber
-	kindClaimed        // the owner fetches the object; place: owner
-	kindRefused        // responses of this key are not stored; place: the end and the reason, see refusedPlace
-	kindStored         // place: segment (20 bits) and offset in units of 64 bytes (15 bits)
+	kindEmpty kind = iota
+	// kindGhost remembers that a record with this tag was evicted. The slot is free for reuse.
+	kindGhost
+	// kindDisk means that a disk holds a record with this tag. The place field holds the disk's number (3 bits) and the
+	// position on that disk (32 bits).
+	kindDisk
+	// kindTentative is a claim that other claimers may still cancel. The place field holds a unique number from
+	// claimNumber.
+	kindTentative
+	// kindClaimed means that a process is fetching the object. The place field holds that process's owner ID
+	// (process.go).
+	kindClaimed
+	// kindRefused means that responses for this key are not stored for now. The place field holds the end time and the
+	// reason; see refusedPlace.
+	kindRefused
+	// kindStored refers to a record in memory. The place field holds the segment (20 bits) and the offset in units of
+	// 64 bytes (15 bits).
+	kindStored
 )
 
 const (
@@ -231,7 +242,7 @@ func (s *Store) vacancy(b *bucket, hash uint64, now time.Time) (at *atomic.Uint6
 				cost = 1
 			}
 		case kindTentative:
-			cost = 5 // its claimer tries again, or is dead
+			cost = 5 // taking this slot only makes its claimer try again, if that process is still alive
 		case kindClaimed:
 			if !s.alive(e.place()) {
 				cost = 1

@@ -2,7 +2,7 @@ package cachestore
 
 import "time"
 
-// The functions of this file answer operators. They change nothing and count no hits.
+// The functions in this file let operators inspect the cache. They change nothing and count no hits.
 
 // Peek is Find without counting a hit.
 func (s *Store) Peek(key []byte, now time.Time) (Object, State) {

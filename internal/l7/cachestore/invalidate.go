@@ -81,7 +81,9 @@ func (b *sinceBucket) raise(place, since uint64) {
 	for {
 		at, old := b.vacancy(place)
 		if (old^place)>>timeBits != 0 {
-			raiseWord(&b.floor, old&timeMask) // first, because readers load the floor last
+			// Raise the floor before overwriting the entry. Readers load the floor after the entries, so they cannot
+			// miss both.
+			raiseWord(&b.floor, old&timeMask)
 		} else if old >= entry {
 			return
 		}
@@ -134,9 +136,9 @@ func (s *Store) Invalidate(n Name) {
 		clock := h.invalidClock.Load()
 		since := max(clock+1, ticks(time.Now()))
 		s.since.bucket(place).raise(place, since)
-		s.invalidateOnDisks(n, place, since) // for a copy that is read now
+		s.invalidateOnDisks(n, place, since) // before the swap, for a copy that is being read from disk
 		if h.invalidClock.CompareAndSwap(clock, since) {
-			s.invalidateOnDisks(n, place, since) // for a copy that is written now
+			s.invalidateOnDisks(n, place, since) // again, for a copy that is being written to disk
 			h.invalidations.Add(1)
 			return
 		}

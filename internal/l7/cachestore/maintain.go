@@ -32,7 +32,8 @@ func (s *Store) runMaintenance() {
 			return
 		case now := <-period.C:
 			since := now.UnixNano() - s.header.maintained.Load()
-			if since < 0 || since > int64(maintenancePeriod/2) { // otherwise another process did it
+			// Skip this round if another process has just done the maintenance.
+			if since < 0 || since > int64(maintenancePeriod/2) {
 				s.maintain()
 			}
 		case <-s.wake:
@@ -129,7 +130,7 @@ func (s *Store) scanSegments() *segmentScan {
 			}
 		case stateOpen:
 			if owner := word >> segmentStateBits; owner >= maxProcesses || s.processes[owner].used.Load() == 0 {
-				s.seal(segment, int(owner), stateNewcomer) // damaged
+				s.seal(segment, int(owner), stateNewcomer) // the state is corrupt, because no such process exists
 			}
 		case stateMain:
 			t.mainN++
@@ -288,7 +289,7 @@ func (s *Store) populateHuge(pages []byte) bool {
 }
 
 func (s *Store) setReady(segment uint32) {
-	s.extent(segment, 0).Store(0) // the old records end here
+	s.extent(segment, 0).Store(0) // an end marker at offset 0 hides the old records
 	s.segments[segment].Store(segmentWord(stateReady, 0))
 	s.hint(segment)
 }

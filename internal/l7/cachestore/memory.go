@@ -158,7 +158,7 @@ type Store struct {
 	peers      []peer
 
 	process int    // this process's entry in processes
-	owner   uint64 // marks what belongs to this process, see process.go
+	owner   uint64 // this process's owner ID, see process.go
 	lanes   []lane // the first one is the entry of this process
 
 	claims  atomic.Uint64 // see claimNumber

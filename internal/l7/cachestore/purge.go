@@ -120,7 +120,7 @@ func (s *Store) PurgedSince(since time.Time, key []byte, tags []uint64) bool {
 
 // orderBefore searches backwards from number, and returns the last order that was issued before t.
 func (s *Store) orderBefore(number uint64, t time.Time) uint64 {
-	for range ringSize - 1 { // after so many orders, an object counts as purged
+	for range ringSize - 1 { // an object that is further behind than this counts as purged anyway
 		if number == 0 || s.orders[number%ringSize].time.Load() < t.UnixNano() {
 			break
 		}

@@ -52,7 +52,7 @@ func (s *Store) Stats() Stats {
 
 const sampledBuckets = 1 << 15 // 2 MiB
 
-// Objects returns the stored objects in no order. Each one is valid until the next.
+// Objects yields the stored objects in no particular order. Each object is valid only during its iteration of the loop.
 func (s *Store) Objects() iter.Seq[Object] {
 	return func(yield func(Object) bool) {
 		for i := range s.index {

@@ -16,7 +16,7 @@ type Writer struct {
 
 const maxFills = 64
 
-// newFill returns a Fill without a fetch.
+// newFill returns a blank Fill for key, reusing an ended one if possible.
 func (w *Writer) newFill(key []byte) *Fill {
 	n := len(w.fills)
 	if n == 0 {
@@ -113,7 +113,7 @@ func (g *openSegment) fit(s *Store, size int64) (int64, bool) {
 	at := g.next
 	g.next += size
 	if g.next < segmentSize {
-		s.extent(g.number, g.next).Store(0) // older bytes may be there
+		s.extent(g.number, g.next).Store(0) // write the end marker over whatever the segment held before
 	}
 	return at, true
 }

@@ -87,7 +87,7 @@ func (c *Challenges) Answer(r *l7.Request) *l7.Response {
 // ACMETLS is the protocol (ALPN) of TLS-ALPN-01 challenges (RFC 8737). A CA offers no other one.
 const ACMETLS = "acme-tls/1"
 
-// configFor returns the configuration that answers a challenge, or nil if the client is no CA, or no
+// configFor returns the TLS configuration that answers a challenge. It returns nil if the client is not a CA, or if no
 // challenge is in progress for this domain.
 func (c *Challenges) configFor(h *tls.ClientHelloInfo) *tls.Config {
 	if c == nil || len(h.SupportedProtos) != 1 || h.SupportedProtos[0] != ACMETLS {

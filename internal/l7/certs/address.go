@@ -15,7 +15,8 @@ import (
 // A client that connects to an IP address sends no server name (RFC 6066, section 3), so the local
 // address of its connection selects the certificate.
 
-// addressed is the Value of a connection to a listener with certificates for IP addresses.
+// addressed is stored in tlsconn.Wire.Value if the listener has certificates for IP addresses. It adds the connection's
+// local address to the Server.
 type addressed struct {
 	*Server
 	local netip.Addr
@@ -44,14 +45,15 @@ func (n *certificateNames) noteAddresses(files []config.CertificateFiles) {
 
 func isAddress(name string) bool {
 	if !strings.Contains(name, ":") && strings.Trim(name, "0123456789.") != "" {
-		return false // without the allocation of an error
+		return false // return early, because ParseAddr would allocate an error
 	}
 	_, err := netip.ParseAddr(name)
 	return err == nil
 }
 
-// findByAddress returns the certificates for the local address of a connection, or nil. Behind NAT no
-// certificate has that address, so the first one that lbd has obtained for an address applies.
+// findByAddress returns the certificates for a connection's local address, or nil. Behind NAT, the local address
+// matches no certificate. In that case findByAddress uses the first IP address for which lbd obtains a certificate by
+// ACME.
 func (n *certificateNames) findByAddress(conn net.Conn) []*tls.Certificate {
 	var local netip.Addr
 	if w, ok := conn.(*tlsconn.Wire); ok {

@@ -57,14 +57,16 @@ func (s *Server) validChains(peer *tlsconn.Peer) ([][]*x509.Certificate, error) 
 	}
 	now, options := time.Now(), s.verifyOptions()
 	isStale := func(chain []*x509.Certificate) bool {
-		toRoot, err := chain[len(chain)-1].Verify(options) // for a member of the pool, this is a look-up
+		toRoot, err := chain[len(chain)-1].Verify(options) // cheap: just a lookup if the root is still a trusted CA
 		return err != nil || len(toRoot[0]) > 1 ||
 			slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return now.After(c.NotAfter) })
 	}
 	if !slices.ContainsFunc(verified, isStale) {
 		return verified, nil
 	}
-	return s.verify(peer.Sent) // the chains may lack some of these, and have others from the earlier client_ca
+	// Verify the certificates that the client originally sent. The old chains may omit some of them, and may include
+	// others that came from the previous client_ca.
+	return s.verify(peer.Sent)
 }
 
 // verify returns the chains for the certificates that a client has sent, as a handshake does.
@@ -96,7 +98,7 @@ func (s *Server) verifyClients(c *config.ServerTLS, r *Files) (err error) {
 	if c.ClientAuth == "optional" {
 		s.config.ClientAuth = tls.VerifyClientCertIfGiven
 	}
-	// Unlike VerifyPeerCertificate, it also runs for resumed sessions.
+	// Use VerifyConnection because, unlike VerifyPeerCertificate, it also runs for resumed sessions.
 	s.config.VerifyConnection = func(state tls.ConnectionState) error { return s.Admits(tlsconn.SecurityOf(state)) }
 	s.config.WrapSession, s.config.UnwrapSession = s.wrapSession, s.unwrapSession
 	s.clientFiles = r.Digest(c.ClientCA, c.ClientCRL)

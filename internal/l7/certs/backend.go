@@ -34,7 +34,8 @@ func backendHost(address string) string {
 	return a.Addr().WithZone("").String()
 }
 
-// DefaultClientConfig returns the TLS configuration for backends, without a server name, files and a cache of sessions.
+// DefaultClientConfig returns the base TLS configuration for backends. It has no server name, no certificates from
+// files and no session cache.
 func DefaultClientConfig(protocol config.PoolProtocol) *tls.Config {
 	cfg := &tls.Config{
 		MinVersion:                  tls.VersionTLS12,

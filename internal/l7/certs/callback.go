@@ -52,7 +52,8 @@ func (st *Store) ask(get func(*tls.ClientHelloInfo) (*tls.Certificate, error), h
 		return nil, tlsconn.ErrTooManyHandshakes
 	}
 	defer st.callbacks.Release(owner)
-	if !isTCP { // QUIC takes its turn only for the signature
+	// A QUIC handshake holds a CPU slot only while it signs, so there is no slot to release here.
+	if !isTCP {
 		return get(hello)
 	}
 	wire.ReleaseSlot()

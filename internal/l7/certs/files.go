@@ -129,7 +129,8 @@ func (r *Files) pool(name string) (*x509.CertPool, error) {
 	return found, nil
 }
 
-// revoked returns the certificates in a file of revocation lists, which the CAs of another file have signed.
+// revoked parses the revocation lists in the named file, and returns the revoked certificates. cas names the file with
+// the CAs that must have signed the lists.
 func (r *Files) revoked(name, cas string) (found certfile.CRLs, err error) {
 	id := r.Digest(name, cas)
 	found = r.current.lists[id]

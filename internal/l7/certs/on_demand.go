@@ -64,7 +64,9 @@ func (r *requestedNames) begin(name string, c fairshare.Client, now time.Time, w
 		}
 		r.new.Add(name, c, maxRequested)
 	case !known.repeated && known.entry.Client().Network != c.Network:
-		known.repeated = true // the request of the first network may wait behind its many others
+		// Queue the name once more for this second network. The first network's entry may be stuck behind many other
+		// names that the same network has requested.
+		known.repeated = true
 		r.new.Add(name, c, maxRequested)
 	}
 	if now.Sub(known.since) >= wait {
@@ -122,8 +124,8 @@ func (r *requestedNames) wake() {
 	}
 }
 
-// serverFor returns the TLS configuration for the server name of a client. If certificates are
-// obtained on demand, it waits for that of an unknown domain.
+// serverFor returns the TLS configuration for the server name that a client has sent. If the name is unknown and may
+// get a certificate on demand, serverFor waits up to MaxWait for that certificate.
 func (s *Server) serverFor(w *tlsconn.Wire, serverName string) *Server {
 	name := strings.ToLower(strings.TrimSuffix(serverName, "."))
 

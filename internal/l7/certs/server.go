@@ -27,7 +27,7 @@ type Store struct {
 
 	tickets   ticketKeys
 	requested requestedNames
-	callbacks fairshare.Counter // handshakes that wait for a program
+	callbacks fairshare.Counter // handshakes that wait for a certificate callback
 
 	mu        sync.Mutex // guards the fields below
 	secrets   secrets    // parsed files of the most recently prepared configuration
@@ -72,8 +72,8 @@ func (st *Store) Commit(cfg *config.Config, listeners map[string]*Server) {
 	st.requested.wake()
 }
 
-// Fixed returns a configuration for the listener at which other nodes connect. They do not wait behind new clients.
-// c must have a GetConfigForClient.
+// Fixed returns a Server for the listener that other nodes connect to. Their handshakes do not queue behind those of
+// new clients. c.GetConfigForClient must be set.
 func Fixed(c *tls.Config) *Server {
 	get := c.GetConfigForClient
 	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -137,8 +137,8 @@ type certificateNames struct {
 // offers only the last one.
 var httpProtocols = []string{"h2", "http/1.1", "http/1.0"}
 
-// buildServerTLS builds the TLS configuration of a listener with these application protocols.
-// onDemand are certificates that it does not list.
+// buildServerTLS builds a listener's TLS configuration, which offers the given application protocols. onDemand holds
+// the certificates that were obtained on demand. They are served in addition to the listener's own.
 func (st *Store) buildServerTLS(c *config.ServerTLS, protocols []string, onDemand []config.CertificateFiles, r *Files) (*Server, error) {
 	names, err := r.index(append(c.Expanded(r.Files), onDemand...))
 	if err != nil {
@@ -207,7 +207,8 @@ func (r *Files) index(files []config.CertificateFiles) (certificateNames, error)
 	return n, nil
 }
 
-// issued returns all certificates that a CA has issued, also former ones and those of other listeners.
+// issued indexes all certificates that lbd has obtained by ACME. That includes the certificates of other listeners, and
+// those that no listener lists any more.
 func (r *Files) issued() certificateNames {
 	n := newCertificateNames()
 	for _, name := range slices.Sorted(maps.Keys(r.Files)) {
@@ -221,7 +222,8 @@ func (r *Files) issued() certificateNames {
 	return n
 }
 
-// fill registers an issued certificate for a name without any, or else a temporary one.
+// fill gives a certificate to a name that has none yet. It prefers a matching certificate from issued, and falls back
+// on the temporary one.
 func (n *certificateNames) fill(name string, temporary *tls.Certificate, issued *certificateNames) {
 	if n.find(name) != nil {
 		return
@@ -273,9 +275,9 @@ func appendCertificate(list []*tls.Certificate, c *tls.Certificate) []*tls.Certi
 	return append(list, c)
 }
 
-// GetCertificate implements tls.Config.GetCertificate. It looks for the exact name, then
-// for a wildcard, and then returns the default certificate. Without a name, it looks for the address.
-// With strict_sni there is no default: for nil, crypto/tls sends the alert unrecognized_name.
+// GetCertificate implements tls.Config.GetCertificate. It looks for the exact name, then for a wildcard, and then
+// returns the default certificate. If the client sent no name, it looks for the connection's local address. With
+// strict_sni there is no default, so the result is nil, and crypto/tls sends the unrecognized_name alert.
 func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	found := n.find(strings.ToLower(strings.TrimSuffix(hello.ServerName, ".")))
 	if hello.ServerName == "" && (n.hasAddresses || n.strict) {
@@ -293,8 +295,8 @@ func (n *certificateNames) GetCertificate(hello *tls.ClientHelloInfo) (*tls.Cert
 	return bestFor(hello, found), nil
 }
 
-// bestFor returns the first certificate that the client supports, and an expired one only if there is no other. A
-// directory often keeps it beside its successor.
+// bestFor returns the first certificate that the client supports. It picks an expired certificate only as a last
+// resort, because directories often keep the old certificate beside the renewed one.
 func bestFor(hello *tls.ClientHelloInfo, all []*tls.Certificate) *tls.Certificate {
 	var expired *tls.Certificate
 	for _, c := range all {
@@ -341,8 +343,8 @@ func (st *Store) SetTicketKeys(keys [][32]byte) error {
 	return nil
 }
 
-// maxTicketDomains bounds the configurations of client CAs, removed ones included. When it
-// is reached, all are dropped, and every client needs one full handshake.
+// maxTicketDomains limits how many ticket configurations are kept. There is one for each client CA, including CAs that
+// are no longer configured. At the limit, all are dropped, and every client needs one full handshake.
 const maxTicketDomains = 1024
 
 // configFor returns the configuration with the ticket keys for a client CA. It survives

@@ -16,7 +16,8 @@ import (
 // maxTicket is the size of the largest ticket, in bytes. With a larger one, wolfSSL 5.5 cannot connect again.
 const maxTicket = 1536
 
-// noTicket resumes no session. crypto/tls cannot omit a ticket, and TLS 1.3 permits no empty one.
+// noTicket is a dummy ticket that cannot resume a session. It is needed because crypto/tls cannot omit a ticket, and
+// TLS 1.3 does not allow an empty one.
 var noTicket = []byte("none")
 
 // wrapSession implements tls.Config.WrapSession.
@@ -43,8 +44,9 @@ func (s *Server) wrapSession(state tls.ConnectionState, session *tls.SessionStat
 	return ticket, err
 }
 
-// unwrapSession implements tls.Config.UnwrapSession. It verifies the certificates of a ticket without chains as a
-// handshake does. For nil, a full handshake follows.
+// unwrapSession implements tls.Config.UnwrapSession. If a ticket holds client certificates but not their chains,
+// unwrapSession rebuilds the chains by verifying the certificates again. A nil session makes crypto/tls do a full
+// handshake.
 func (s *Server) unwrapSession(ticket []byte, state tls.ConnectionState) (*tls.SessionState, error) {
 	session, err := s.ticketConfig.DecryptTicket(ticket, state)
 	if session == nil {
@@ -52,7 +54,9 @@ func (s *Server) unwrapSession(ticket []byte, state tls.ConnectionState) (*tls.S
 	}
 	parts, err := splitSession(session)
 	if err != nil || len(parts.certificates) == 0 || len(parts.chains) > 0 {
-		return session, nil // crypto/tls resumes no client with a certificate but without a chain
+		// This is safe even if splitSession failed: crypto/tls refuses to resume a session that has a client
+		// certificate but no verified chain.
+		return session, nil
 	}
 	sent, err := parts.sent()
 	if err != nil {
@@ -65,8 +69,9 @@ func (s *Server) unwrapSession(ticket []byte, state tls.ConnectionState) (*tls.S
 	return parts.join(sent, chains)
 }
 
-// sessionParts is the encoding of a tls.SessionState, whose certificates are not exported. The source of that type
-// specifies the encoding, and only appends to it, because versions of Go share tickets.
+// sessionParts is an encoded tls.SessionState, split into sections. It gives access to the certificates, which that
+// type does not export. The encoding is documented in the source of crypto/tls. New Go versions only append to it,
+// because different versions must be able to share tickets.
 type sessionParts struct{ head, certificates, chains, tail cryptobyte.String }
 
 var errSessionEncoding = errors.New("tls: unknown encoding of a session")

@@ -20,7 +20,7 @@ type Cleaner struct {
 	listeners           map[string]discarded
 }
 
-// discarded has the fields that the filters of a listener overwrite.
+// discarded lists the header fields that a listener's filters overwrite.
 type discarded struct {
 	names, except nameSet
 	patterns      httpfield.Globs
@@ -30,7 +30,8 @@ func (d *discarded) has(name string) bool {
 	return (d.names.has(name) || d.patterns != nil && d.patterns.Matches(name)) && !d.except.has(name)
 }
 
-// Discard adds patterns of the fields that a filter of a listener overwrites, and the names of those that it needs.
+// Discard registers the fields to remove from a listener's requests, because one of its filters overwrites them.
+// patterns may contain wildcards. except names the fields that must stay because the filter reads them.
 func (c *Cleaner) Discard(listener string, patterns, except []string) {
 	if len(patterns)+len(except) == 0 {
 		return
@@ -52,8 +53,9 @@ func (c *Cleaner) Discard(listener string, patterns, except []string) {
 	c.listeners[listener] = d
 }
 
-// Reserve adds the fields that a filter sets. No peer may send those in identity, and only proxies those in fromProxy.
-// Head keeps the identity fields that belong to the client, such as Authorization.
+// Reserve registers the fields that a filter sets. Nobody may send the fields in identity, and only trusted proxies may
+// send those in fromProxy. As an exception, Cleaner.Head keeps identity fields that belong to the client, such as
+// Authorization.
 func (c *Cleaner) Reserve(identity, fromProxy []string) {
 	for _, name := range identity {
 		if httpfield.BelongsToClient(name) {
@@ -67,7 +69,7 @@ func (c *Cleaner) Reserve(identity, fromProxy []string) {
 	}
 }
 
-// Head removes the fields that a peer must not send to a listener from the head of a request, in place.
+// Head cleans a request's header fields in place. It removes those that this peer must not send to this listener.
 func (c *Cleaner) Head(listener string, peer netip.Addr, h []h1.Field) []h1.Field {
 	if d, ok := c.listeners[listener]; ok {
 		h = slices.DeleteFunc(h, func(f h1.Field) bool {
@@ -80,14 +82,15 @@ func (c *Cleaner) Head(listener string, peer netip.Addr, h []h1.Field) []h1.Fiel
 		}
 		trusted := c.Proxies.Contains(peer)
 		rest := slices.DeleteFunc(h[i:], func(f h1.Field) bool { return c.isReserved(f.Name) && !(trusted && c.proxyMaySend(f.Name)) })
-		// These are no lists. A proxy that appends its value leaves that of its client before it.
+		// These two fields hold a single value, so keep only the last of each. If the proxy appended its own field, any
+		// earlier one came from the proxy's client.
 		return h[:i+len(keepLast(keepLast(rest, "x-forwarded-proto"), "x-forwarded-host"))]
 	}
 	return h
 }
 
-// Trailers removes all reserved fields from the trailers of a request, in place. Some backends merge them with the head,
-// and proxies pass on those of their clients.
+// Trailers removes all reserved fields from a request's trailers, in place, because some backends merge trailers into
+// the headers. Trusted proxies get no exception, since they forward their clients' trailers.
 func (c *Cleaner) Trailers(h []h1.Field) []h1.Field {
 	return slices.DeleteFunc(h, func(f h1.Field) bool { return c.isReserved(f.Name) || c.guarded.has(f.Name) })
 }
@@ -100,8 +103,9 @@ func (c *Cleaner) isReserved(name string) bool {
 		c.Proxies.HasHeader() && httpfield.SameName(name, c.Proxies.Header)
 }
 
-// proxyMaySend reports whether a reserved field can be a proxy's own. A proxy passes on other spellings from its
-// clients, and also their lists of addresses if it reports the client in another field.
+// proxyMaySend reports whether a trusted proxy could have set this reserved field itself, rather than just forwarding
+// it from a client. That rules out unusual spellings, such as X_Forwarded_For. It also rules out X-Forwarded-For and
+// Forwarded if the proxy is configured to report the client's address in another field.
 func (c *Cleaner) proxyMaySend(name string) bool {
 	switch p := c.Proxies; {
 	case c.identity.has(name):
@@ -124,7 +128,7 @@ func keepLast(h []h1.Field, name string) []h1.Field {
 	return h
 }
 
-// nameSet has names of fields by their length. It finds them in all spellings.
+// nameSet is a set of field names, indexed by length. A lookup matches any spelling of a name.
 type nameSet [][]string
 
 func (s *nameSet) add(name string) {

@@ -18,13 +18,13 @@ import (
 	"github.com/cirque-lb/lb/internal/netlist"
 )
 
-// Proxies is the setting trusted. A nil one trusts no peer.
+// Proxies holds the trusted proxies from the `trusted` setting. A nil *Proxies trusts no peer.
 type Proxies struct {
 	Networks netlist.List
-	Header   string // that has the address of the client; "": X-Forwarded-For
+	Header   string // the field with the client's address; "" means X-Forwarded-For
 }
 
-// New returns the proxies of a configuration, or nil. files has the contents of those that it names.
+// New returns a configuration's trusted proxies, or nil. files holds the contents of the files that c names.
 func New(c *config.TrustedProxies, files map[string][]byte) (*Proxies, error) {
 	networks, err := c.Networks(files)
 	if err != nil || len(networks) == 0 && c.Header == "" {
@@ -38,14 +38,15 @@ func New(c *config.TrustedProxies, files map[string][]byte) (*Proxies, error) {
 
 const forwardedFor = "x-forwarded-for"
 
-// Contains reports whether an address is that of a proxy.
+// Contains reports whether an address belongs to a trusted proxy.
 func (p *Proxies) Contains(a netip.Addr) bool { return p != nil && p.Networks.Contains(a.Unmap()) }
 
 // HasHeader reports whether the proxies report the client in another field than X-Forwarded-For.
 func (p *Proxies) HasHeader() bool { return p != nil && p.Header != "" }
 
-// Client returns the client of a request from a peer. It reads the addresses that proxies report from the end, and
-// returns the first that is no proxy. Values before an invalid address are ignored.
+// Client returns the address of a request's real client. That is peer, unless peer is a trusted proxy. In that case
+// Client reads the reported addresses from last to first, and returns the first one that is not a trusted proxy. If it
+// meets an invalid address, it stops and returns the last valid one.
 func (p *Proxies) Client(peer netip.Addr, h []h1.Field) netip.Addr {
 	addr := peer.Unmap()
 	if !p.Contains(addr) {

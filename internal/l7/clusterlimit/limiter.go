@@ -67,7 +67,8 @@ func (l *Limiter) expireLeases() {
 	l.Leases.expire(l.table, l.threads[0].Loop.Clock(), l.draining.Load())
 }
 
-// BuildStage returns the stage for a filter with the function Rate, and nil for others.
+// BuildStage returns the stage that enforces the limit of filters[at] across the cluster. It returns nil unless that
+// filter sets its Rate field and has no Subrequest phase.
 func (l *Limiter) BuildStage(_ *config.Config, _ *config.Route, filters []engine.Filter, at int, _ *certs.Files) (engine.Stage, error) {
 	if f := &filters[at]; f.Rate != nil && f.Subrequest == nil {
 		return &rateStage{limiter: l, name: f.Name, rate: f.Rate}, nil
@@ -75,7 +76,7 @@ func (l *Limiter) BuildStage(_ *config.Config, _ *config.Route, filters []engine
 	return nil, nil
 }
 
-// rateStage is the stage of a filter with the function Rate.
+// rateStage enforces the limit that a filter's Rate field provides.
 type rateStage struct {
 	limiter *Limiter
 	name    string
@@ -98,7 +99,8 @@ func (s *rateStage) Request(x *engine.Exchange) (taken bool) {
 	if decided {
 		return q.enforce(rateError(wait))
 	}
-	waiting := q // q itself would escape to the heap for every request
+	// Take the address of a copy. Taking the address of q would move q to the heap even for requests that do not wait.
+	waiting := q
 	waiting.resume = x.Suspend()
 	t.askOwner(&waiting)
 	return true

@@ -15,8 +15,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// A filter with the function Rate limits the requests to all nodes of the cluster together. As in
-// the shared cache, the key of a request selects its owner among the nodes. Only the owner counts:
+// A filter that sets its Rate field limits the total requests to all nodes of the cluster. As in the shared cache, a
+// request's key selects one node as the key's owner. Only the owner counts:
 //
 //	client ── rateStage ── rateBatch ══ TLS ══ countForNode ── quota.Table of the owner
 //
@@ -184,7 +184,8 @@ func (q *rateCheck) answered(wait time.Duration, ok bool) {
 	case !ok:
 		wait = q.withoutAnswer(n)
 	case q.lease != nil && wait > 0:
-		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1] // this owner needs no release
+		// This owner refused the lease, so there is nothing to release there later.
+		q.lease.owners = q.lease.owners[:len(q.lease.owners)-1]
 	case q.lease == nil && n == q.current:
 		q.reserve(shareOf(q.rate, q.nodes)) // count it in the share too, in case the owner is late or dies next
 	}

@@ -228,7 +228,8 @@ func (l *Limit) measure(r Response, now time.Duration) {
 func (l *Limit) nextWindow(now time.Duration, minute int64) float64 {
 	d := &l.round
 	slices.Sort(d.latencies)
-	latency := max(d.latencies[len(d.latencies)*3/4], time.Microsecond) // the median would hide the queue of one backend
+	// Use the 75th percentile, because the median would hide a queue at a single backend.
+	latency := max(d.latencies[len(d.latencies)*3/4], time.Microsecond)
 	load := float64(d.loads) / float64(len(d.latencies))
 	rate := float64(d.responses) / (now - d.began).Seconds()
 

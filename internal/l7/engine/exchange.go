@@ -552,7 +552,8 @@ func (x *Exchange) failAttempt(e *l7.Error) {
 	if x.Finished {
 		return
 	}
-	if x.pastDeadline() { // a gRPC backend ends the call at the client's deadline
+	// A gRPC backend ends the call itself at the client's deadline, so do not count this as a backend failure.
+	if x.pastDeadline() {
 		x.endAttempt(errAbandoned)
 	} else {
 		x.endAttempt(e)

@@ -88,7 +88,7 @@ const (
 	eventDispatch
 )
 
-// Offload runs phase on a goroutine, and afterwards runs the callback then on the loop. Meanwhile the loop does not
+// Offload runs phase on a goroutine, and afterwards runs the `then` callback on the loop. Meanwhile the loop does not
 // touch the session: the client and the backend are paused, and events for bytes that were already read are deferred.
 // If the client has used up its share of MaxBlocking, the callback runs at once with an error.
 func (x *Exchange) Offload(phase func() (*l7.Response, error), then func(*l7.Response, error)) {
@@ -116,7 +116,7 @@ func (x *Exchange) offloadWithin(
 	x.startPhase(running, owner, phase, then)
 }
 
-// startPhase is like Offload, but checks no limit. The caller has already added the phase to the counter running.
+// startPhase is like Offload, but checks no limit. The caller has already counted the phase in the `running` counter.
 func (x *Exchange) startPhase(
 	running *fairshare.Counter, owner fairshare.Client, phase func() (*l7.Response, error), then func(*l7.Response, error),
 ) {

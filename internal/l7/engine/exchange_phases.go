@@ -132,7 +132,8 @@ func (x *Exchange) followPick(b *l7.Backend) {
 		}
 		return
 	}
-	pool := cmp.Or(x.history.fellBackFrom, x.Pool()) // the fallback may have other TLS settings
+	// Use the original pool even after a fallback, because the fallback pool may have different TLS settings.
+	pool := cmp.Or(x.history.fellBackFrom, x.Pool())
 	x.SetPool(pool)
 	switch member := pool.memberAt(b.Address); {
 	case member != nil && (b.ServerName == "" || member.Load.drained.Load()):
@@ -496,7 +497,8 @@ func UsableError(err error) (usable error) {
 	if v := reflect.ValueOf(err); v.Kind() == reflect.Pointer && v.IsNil() {
 		return errNilPointer
 	}
-	_ = errors.Is(err, errNilPointer) // calls each Unwrap
+	// Walk the chain of wrapped errors, so that a nil pointer in it panics here, where the panic is recovered.
+	_ = errors.Is(err, errNilPointer)
 	return err
 }
 

@@ -41,7 +41,7 @@ func (x *Exchange) runSubrequestPhase(i, k int) bool {
 	return true
 }
 
-// sendSubrequest sends s, and passes the response or an error to the callback then. In the meantime x is suspended as
+// sendSubrequest sends s, and passes the response or an error to the `then` callback. In the meantime x is suspended as
 // by Offload, but no goroutine waits.
 func (x *Exchange) sendSubrequest(s *stock.Subrequest, then func(*l7.Response, error)) {
 	a := &answer{loop: x.Thread.Loop, then: func(res *l7.Response, err error) { x.resume(res, err, then) }}
@@ -57,7 +57,8 @@ func (t *Thread) callFetched(f *Filter, then func(*l7.Response, error) error, re
 	return then(res, failure)
 }
 
-// startSubrequest sends s without running filters. The answer a receives the result in a later iteration of the loop.
+// startSubrequest sends s without running filters. The result is delivered to the given answer in a later iteration of
+// the loop.
 func (x *Exchange) startSubrequest(s *stock.Subrequest, deadline time.Duration, a *answer) {
 	x.Thread.Start(a, &Internal{
 		Kind: KindSubrequest, Request: s.Request, Route: x.Route, Pool: x.View.poolOf(s.Pool), Parent: x.AsParent(),

@@ -576,7 +576,7 @@ func (c *ClientH1) failUnsolicited() {
 // The functions below handle a ClientH1 between two requests, when any thread may take it from the
 // pool.
 
-// Watched implements loop.Watcher: an idle connection was closed, or received unexpected
+// Watched implements package loop's watcher interface: an idle connection was closed, or received unexpected
 // bytes. Another thread may have taken it in the meantime.
 func (c *ClientH1) Watched() {
 	if c.Endpoint.IdleByThread[c.Thread.Index].Remove(&c.Endpoint.Idle, func(other *ClientH1) bool { return other == c }) == nil {

@@ -126,7 +126,9 @@ func (r *RequestH2) SendHead(req *l7.Request, end bool) {
 		r.failLater(&l7.Error{Status: 431, Source: l7.FromClient, Reason: lb.HeadTooLarge, Err: errHeadOverPeerLimit})
 		return
 	}
-	if !c.Solo && !c.endpoint.mayShareH2(req.Header) { // a filter has added the credentials
+	// After this shared connection was chosen, a filter changed the head so that it needs a dedicated one, for example
+	// by adding NTLM credentials.
+	if !c.Solo && !c.endpoint.mayShareH2(req.Header) {
 		r.exchange.history.isolated = true
 		r.failLater(&l7.Error{Status: 502, Reason: lb.UpstreamProtocol, Err: errSharedConnection, Failure: l7.FailedRefused})
 		return

@@ -166,7 +166,7 @@ func (x *Exchange) importTimes(t *handover.Times) {
 	}
 }
 
-// ImportBackend continues a handed-over backend connection. The slice all lists the connection's exchanges, and
+// ImportBackend continues a handed-over backend connection. The `all` argument lists the connection's exchanges, and
 // states[i] is the exported state of all[i]. The connection closes once the exchanges have ended, because the settings
 // with which it was opened are unknown.
 func (t *Thread) ImportBackend(s *handover.Backend, all []*Exchange, states []*handover.Exchange) {

@@ -15,8 +15,8 @@ const (
 // RetryBudget limits a pool's retries to a share of its requests, counted over the current ten-second window and the
 // previous one. For example, a share of 0.2 allows 200 retries after 1000 requests.
 //
-// One client whose requests fail must not use up everyone's budget. So the retries of the client network that has the
-// most are counted only against that network.
+// One client whose requests fail must not use up everyone's budget. So the client network with the most retries is
+// treated separately: its retries count against itself, but not against the other networks.
 type RetryBudget struct {
 	window   atomic.Int64 // number of the current window
 	requests [2]atomic.Int64

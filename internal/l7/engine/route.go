@@ -25,7 +25,7 @@ type Route struct {
 	filterKeys []filterKey
 	Splits     []Split // the pools that get the requests; empty if the route responds itself
 	retry      retryOn
-	file       *httpmsg.File // the file that respond serves, or nil
+	file       *httpmsg.File // the file named by respond.file, or nil
 }
 
 // Split is one of a route's pools, with its weight.

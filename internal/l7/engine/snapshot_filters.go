@@ -145,7 +145,9 @@ func (b *filterBuilder) isUnchanged(r *Route, c *config.Route) bool {
 // filter reuses the running configuration's filter with the same key, or builds a new one if there is none.
 func (b *filterBuilder) filter(r *Route, match string, spec *config.FilterSpec) (Filter, error) {
 	files, known := spec.Files()
-	if !known { // the digest could miss a changed file
+	// Without a list of the filter's files, there is no way to tell whether one has changed. So always build a new
+	// filter.
+	if !known {
 		return b.build(spec, filterKey{match: match, text: spec.Settings()})
 	}
 	key := filterKey{match: match, text: spec.Settings(), files: b.files.Digest(files...)}

@@ -66,7 +66,8 @@ func (en *Engine) addCertificateSources(l *Listener) {
 }
 
 func (b *filterBuilder) common(l *config.Listener) (*Common, error) {
-	c := &config.Route{Filters: l.Filters, Timeout: l.Timeout, Retry: config.DefaultRetry()} // subrequests are retried
+	// The retry policy is for the subrequests that the listener's filters send.
+	c := &config.Route{Filters: l.Filters, Timeout: l.Timeout, Retry: config.DefaultRetry()}
 	r := &Route{Route: stock.Route{Config: c}, retry: newRetryOn(c.Retry)}
 	if err := b.chain(r, l.Name); err != nil {
 		return nil, err

@@ -12,13 +12,13 @@ import (
 
 // spliceDownstream is a Downstream that can send pieces of a response without seeing them.
 type spliceDownstream interface {
-	// ResponseTarget is like loop.Splicer.SpliceTarget, for the response body.
+	// ResponseTarget is like SpliceTarget in package loop's splicer interface, for the response body.
 	ResponseTarget() (to loop.Transport, limit int64)
 	// ResponseSpliced counts bytes that were written to the target.
 	ResponseSpliced(n int)
 }
 
-// SpliceTarget implements loop.Splicer, as does Spliced.
+// SpliceTarget implements package loop's splicer interface, as does Spliced.
 func (c *ClientH1) SpliceTarget() (loop.Transport, int64) {
 	if c.State != clientBody && c.State != clientTunnel {
 		return nil, 0
@@ -54,7 +54,7 @@ func (c *ClientH1) Spliced(n int) {
 	c.afterInput(n)
 }
 
-// RequestTarget is like loop.Splicer.SpliceTarget, for the request body.
+// RequestTarget is like SpliceTarget in package loop's splicer interface, for the request body.
 func (x *Exchange) RequestTarget() (to loop.Transport, limit int64) {
 	c, ok := x.Upstream.(*ClientH1)
 	switch {

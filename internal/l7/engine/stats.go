@@ -27,7 +27,7 @@ func (t *Thread) record(x *Exchange) {
 		return
 	}
 	var route *stock.Route
-	if x.Route != nil && x.Route.rule != nil { // see Common.Unrouted
+	if x.Route != nil && x.Route.rule != nil { // rule is nil if no configured route matched; see Common.Unrouted
 		route = &x.Route.Route
 	}
 	t.Tally.Routed(route, x.namedHost, o)

@@ -154,7 +154,9 @@ func (t *Thread) connect(x *Exchange, b *Backend, newConnection bool) (Upstream,
 			break
 		}
 		if (c.afterHEAD || !x.isIdempotent()) && c.Transport == &c.Conn && !IsSilent(c.Conn.FD()) {
-			t.Counts.Stale.Add(1) // only a request that cannot be retried checks its idle connection first
+			// The idle connection was closed or has received stray bytes. This is checked only for a non-idempotent
+			// request, or if the connection's previous request was HEAD.
+			t.Counts.Stale.Add(1)
 			c.Close()
 			continue
 		}

@@ -80,8 +80,8 @@ func (x *Exchange) admit(p *Pool) bool {
 }
 
 // bypassesQueue reports whether the request skips an overloaded pool's queue, because the limit does not apply to the
-// request's class. The balancer is not told about such a request. The balancer takes a request that many others
-// overtake for a long poll, and requests that skip the queue would make the slower ones look like that.
+// request's class. The balancer is not told about such requests. Otherwise it would see them overtake the slower
+// requests, and would mistake those slower requests for long polls.
 func (x *Exchange) bypassesQueue() bool {
 	l := &x.Backend.Pool.limit
 	return l.IsOn() && !l.AppliesTo(x.admission.class)
@@ -214,7 +214,7 @@ type poolRoom struct {
 }
 
 func (r poolRoom) HasRoom() bool {
-	now := r.thread.Loop.Clock() // any thread may ask
+	now := r.thread.Loop.Clock() // use Clock rather than Now, because any thread may call HasRoom
 	if r.forRestart {
 		return r.pool.outage.isTryDue(now)
 	}

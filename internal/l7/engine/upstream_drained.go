@@ -112,10 +112,10 @@ func (en *Engine) closeUnused(before, now *state.State) {
 	}
 }
 
-// dialFailed records the error of a connection attempt that started at the time began. A second refusal in a row means
-// that no process is listening any more, so the existing connections become stale. A single refusal is not enough,
-// because it may come from one of several servers behind the address. A timeout proves nothing, because a busy server
-// also drops SYNs.
+// dialFailed records the error of a connection attempt; `began` is when that attempt started. A second refusal in a row
+// means that no process is listening any more, so the existing connections become stale. A single refusal is not
+// enough, because it may come from one of several servers behind the address. A timeout proves nothing, because a busy
+// server also drops SYNs.
 func (e *Endpoint) dialFailed(err error, began, now time.Duration) {
 	until := e.Reachability.avoidedUntil.Load()
 	avoidedSince := until - e.Reachability.avoidance.Load()

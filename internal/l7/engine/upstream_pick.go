@@ -61,7 +61,9 @@ func (v *View) Pick(t *Thread, p *Pool, client picker, tried *[]int) (*Backend, 
 	case hasKey && !ejectsForAll(p.Config): // a hash key stays on its backend even if other requests fail there
 	case !hasKey && !b.acceptsAtOnce():
 		isPassed = true
-	case isOverloaded: // this is no trial, because repeating a failed trial would add to the load of the other backends
+	// In an overloaded pool, use b without making this request a trial. A failed trial is retried, which would add to
+	// the load on the other backends.
+	case isOverloaded:
 	case len(*tried) == 0 && b.Load.Stats.BeginTrial(o.Now): // never use a retry as a trial, because it may be the request's last attempt
 		isTrial = true
 	default:

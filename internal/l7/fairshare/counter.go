@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// Counter counts uses that cannot be taken back from a client, such as running goroutines. Up to a
-// limit, it grants every use. A reserve of the same size then serves the clients with few uses, so
-// there are at most twice as many.
+// Counter limits the uses of a resource that cannot be taken back from a client, such as running goroutines. Below the
+// limit, every client gets what it asks for. Beyond the limit, there is a reserve of the same size for the clients that
+// hold few uses. For example, with a limit of 256, the total never exceeds 512.
 //
 // The zero value is ready to use. It is safe for concurrent use.
 type Counter struct {
@@ -23,8 +23,9 @@ const reserveShare = 16
 
 // Acquire counts a use and returns true, if the client may have it. Call Release at its end.
 //
-// If fewer than limit connections hold all the uses, a connection without any gets one from the first half of the
-// reserve, even if its network already holds many.
+// There is an extra rule for users who share an address. A connection that holds no uses gets one even if its network
+// already holds many. This applies while more than half of the reserve is free, and the number of connections that hold
+// uses is below limit.
 func (n *Counter) Acquire(c Client, limit int) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

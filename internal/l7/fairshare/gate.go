@@ -29,7 +29,8 @@ type waiter struct {
 	since  time.Time
 }
 
-// As in CoDel (RFC 8289), a queue may absorb a burst, but one that stands only adds delay.
+// As in CoDel (RFC 8289), a queue is useful for absorbing a burst, but a "standing" queue, which never empties, only
+// adds delay.
 const (
 	standingAfter = time.Second
 	shortWait     = 500 * time.Millisecond
@@ -38,8 +39,9 @@ const (
 // NewGate returns a gate with a number of slots, for which at most maxWaiting callers wait.
 func NewGate(slots, maxWaiting int) *Gate { return &Gate{slots: slots, maxWaiting: maxWaiting} }
 
-// Acquire waits for a slot. It returns ErrFull, also after waiting, if a client with fewer waiters
-// needs the place, and the error of ctx if that ends first. Without an error, call Release.
+// Acquire waits for a slot. If it returns nil, the caller must call Release. It returns ErrFull if the queue overflows
+// and c has the most waiters. That can also happen during the wait, when another client needs room in the queue. If ctx
+// ends first, Acquire returns ctx.Err().
 func (g *Gate) Acquire(ctx context.Context, c Client) error {
 	g.mu.Lock()
 	if g.used < g.slots {
@@ -106,7 +108,7 @@ func (g *Gate) Release() {
 	next.Value.result <- nil
 }
 
-// Load returns the number of slots in use, and that of waiters.
+// Load returns the number of slots in use and the number of waiters.
 func (g *Gate) Load() (used, waiting int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -37,7 +37,7 @@ type node[T any] struct {
 // maxFree bounds the nodes that a queue keeps for reuse.
 const maxFree = 256
 
-// Push adds an entry that is in no queue. Only Turn uses now, which is a time of any clock.
+// Push adds e, which must not be in any queue. The time `now` is only recorded for Turn, so it may come from any clock.
 func (q *Queue[T]) Push(e *Entry[T], c Client, now time.Duration) {
 	if q.networks == nil {
 		q.networks, q.connections = map[netip.Addr]*node[T]{}, map[Client]*node[T]{}
@@ -59,8 +59,9 @@ func (q *Queue[T]) Push(e *Entry[T], c Client, now time.Duration) {
 	}
 }
 
-// PushFront is Push for a queue that serves the newest entries first. The entry precedes the others of its network.
-// The network precedes the others only while it has few entries, so a client gains nothing by adding many.
+// PushFront is like Push, for a queue that serves the newest entries first. It puts e ahead of the other entries from
+// its network. The network itself moves ahead of the other networks only if it has few entries, so a client gains
+// nothing by adding many.
 func (q *Queue[T]) PushFront(e *Entry[T], c Client, now time.Duration) {
 	const few = 8
 	q.Push(e, c, now)
@@ -203,7 +204,7 @@ func (n *node[T]) unlink() {
 	n.parent, n.next, n.prev = nil, nil, nil
 }
 
-// largestSibling returns the node of the ring with the most entries. It prefers n.
+// largestSibling returns whichever of n and its siblings has the most entries. n wins a tie.
 func (n *node[T]) largestSibling() *node[T] {
 	largest := n
 	for other := n.prev; other != n; other = other.prev {

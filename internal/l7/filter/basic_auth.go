@@ -85,9 +85,9 @@ func basicAuth(n config.Node) (l7.Filter, error) {
 type authenticator struct {
 	challenge   *l7.Error               // the 401
 	hashes      map[string]passwordHash // by user name
-	dummy       passwordHash            // the slowest hash
+	dummy       passwordHash            // the slowest hash; checked for unknown users to equalise timing
 	credentials l7.Local[credentials]
-	key         [32]byte // secret of the digests
+	key         [32]byte // secret key for credentials.digest
 	accepted    digestSet
 	rejected    digestSet
 }
@@ -198,7 +198,7 @@ func (a *authenticator) verify(s *l7.Session, c *credentials) error {
 		return err
 	}
 	defer slowSlots.Release()
-	if a.accepted.has(&c.digest) { // a request with the same credentials was faster
+	if a.accepted.has(&c.digest) { // another request has verified the same credentials meanwhile
 		return nil
 	}
 	hash, exists := a.hashes[c.name]

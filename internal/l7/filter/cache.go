@@ -56,7 +56,7 @@ type keySettings struct {
 	Cookie []string `yaml:"cookie" range:"0..16"`
 }
 
-// reloads are the values of the setting reload.
+// reloads maps the values of the `reload` setting to their constants.
 var reloads = map[string]stock.CacheReload{"off": stock.ReloadOff, "trusted": stock.ReloadTrusted, "all": stock.ReloadAll}
 
 // cache stores responses as RFC 9111 allows, and serves later requests with them:
@@ -92,7 +92,7 @@ func cache(n config.Node) (l7.Filter, error) {
 	return f, nil
 }
 
-// keepCookies removes all cookies except those with some names.
+// keepCookies removes all cookies except those listed in names.
 func keepCookies(h *l7.Header, names []string) {
 	var kept []string
 	for c := range httpfield.Cookies(*h) {

@@ -22,7 +22,7 @@ type backendTags struct {
 
 var tagSeed = maphash.MakeSeed()
 
-// entry returns the place of a weak tag, and its hash.
+// entry returns the slot in b.weak for a weak tag, and the hash to store there.
 func (b *backendTags) entry(tag string) (*atomic.Uint32, uint32) {
 	hash := maphash.String(tagSeed, tag)
 	return &b.weak[hash%uint64(len(b.weak))], uint32(hash>>32) | 1

@@ -148,7 +148,9 @@ func (p *corsPolicy) editResponse(s *l7.Session, r *l7.Response) error {
 		addVary(&r.Header, "Origin")
 	}
 	origin := s.Request.Header.Get("origin")
-	if !p.allows(origin) { // "*" is sent even without Origin, because a cache may serve this response to other origins
+	// With origins "*", allows is true even if the request has no Origin. The CORS fields are sent then too, because a
+	// cache may serve this response to other origins.
+	if !p.allows(origin) {
 		return nil
 	}
 	p.setOrigin(&r.Header, origin)

@@ -40,7 +40,7 @@ func hasToken(list, token string) bool {
 	return false
 }
 
-// isNamed compares the name of a field without case.
+// isNamed reports whether f has the given name, ignoring case.
 func isNamed(f *l7.Field, name string) bool {
 	return len(f.Name) == len(name) && strings.EqualFold(f.Name, name)
 }

@@ -3,7 +3,7 @@
 //
 //	filters: [request_id: {}, compress: {}]
 //
-// [All] maps the names to their builders. request_id.go is a short model.
+// [All] maps the names to their builders. For a short example of a filter, read request_id.go.
 package filter
 
 import (

@@ -141,7 +141,7 @@ func namedValues(text *placeholder.Template) (keys []*placeholder.Template) {
 type gateway struct {
 	settings forwardAuthSettings
 	path     *placeholder.Template
-	headers  []*placeholder.Template // Use.Field is the name
+	headers  []*placeholder.Template // each template's Use.Field holds the header name
 	signIn   signInPage
 	named    []*placeholder.Template // see namedValues
 	copied   []string                // lower case
@@ -149,10 +149,10 @@ type gateway struct {
 	allowed  allowances[[32]byte]
 }
 
-// signInPage is the setting sign_in.
+// signInPage is the compiled form of the `sign_in` setting.
 type signInPage struct {
 	scheme       string                // includes "://"; empty if the page is a path
-	host, target *placeholder.Template // nil without the setting
+	host, target *placeholder.Template // nil if sign_in is not set
 }
 
 // authState is the forward_auth state of one request.

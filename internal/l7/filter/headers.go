@@ -103,7 +103,7 @@ type editList struct {
 	remove   []string
 	patterns httpfield.Globs // wildcard names to remove
 	replace  []replacer
-	set, add []*placeholder.Template // Use.Field is the name
+	set, add []*placeholder.Template // each template's Use.Field holds the header name
 	host     *placeholder.Template   // may be nil
 }
 

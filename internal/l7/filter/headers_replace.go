@@ -24,7 +24,7 @@ type replacement struct {
 type replacer struct {
 	name, to string
 	pattern  *regexp.Regexp
-	isURL    bool // the field is Location, and to does not begin with "//"
+	isURL    bool // the field is Location, and the replacement text does not begin with "//"
 }
 
 func (r *replacer) apply(h *l7.Header) {

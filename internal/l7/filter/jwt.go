@@ -55,7 +55,7 @@ func verifyJWT(n config.Node) (l7.Filter, error) {
 type tokenVerifier struct {
 	challenge string // WWW-Authenticate without an error code
 	claims    []claimField
-	names     []string // field names from claims, in lower case
+	names     []string // header names from the `claims` setting, in lower case
 	leeway    time.Duration
 	parser    *jwt.Parser
 	keys      *issuerKeys
@@ -198,7 +198,7 @@ func findToken(field string) (string, error) {
 	switch {
 	case !strings.EqualFold(scheme, "bearer"):
 		return "", errNoToken
-		// faster than ContainsAny
+		// Three calls of strings.Contains are faster than one of strings.ContainsAny.
 	case token == "" || strings.Contains(token, " ") || strings.Contains(token, "\t") || strings.Contains(token, ","):
 		return "", errNotOneToken
 	}

@@ -28,7 +28,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Times of the requests for keys.
+// These durations control when keys are fetched, and for how long.
 const (
 	keysRefresh  = 5 * time.Minute // age at which keys are fetched again, because the issuer may have revoked one
 	keysInterval = 3 * time.Second // minimum time between fetches, whatever tokens clients send
@@ -122,7 +122,7 @@ func (k *issuerKeys) fetch(s *l7.Session, seen *keySet) <-chan struct{} {
 // client has few requests waiting.
 const maxAwaiting = 64
 
-// await waits for a result of fetch, off the loop.
+// await blocks until arrival, a channel returned by fetch, is closed. It must not run on the event loop.
 func (k *issuerKeys) await(s *l7.Session, arrival <-chan struct{}) error {
 	if arrival == arrived {
 		return nil
@@ -140,7 +140,7 @@ func (k *issuerKeys) await(s *l7.Session, arrival <-chan struct{}) error {
 	}
 }
 
-// fetched stores the keys of a response. After a failure, the last ones stay.
+// fetched parses and stores the keys in the issuer's response. If the fetch failed, the previous keys stay in use.
 func (k *issuerKeys) fetched(res *l7.Response, err error) error {
 	var set *keySet
 	defer func() { k.finishFetch(set, err) }()

@@ -108,11 +108,11 @@ func (c *rateLimitSettings) terms() string {
 type limiter struct {
 	counts *stock.Counts
 	key    keyFunc
-	rate   stock.Rate // without a key
+	rate   stock.Rate // a template, which is copied for each request and given its key
 	uses   l7.Local[reservation]
 }
 
-// reservation is the permit of a request within in_flight.
+// reservation is the permit that a request holds while it counts against the in_flight limit.
 type reservation struct {
 	use    stock.Use
 	active bool
@@ -181,7 +181,7 @@ func limited(wait time.Duration) *l7.Error {
 // keyFunc maps a request to a key, or rejects it. Requests with the same key share a limit.
 type keyFunc func(*l7.Session) (uint64, error)
 
-// limitKey returns the function for the setting by.
+// limitKey returns the keyFunc that the "by" setting selects.
 func limitKey(n config.Node, count *stock.Counts, by string) (keyFunc, error) {
 	name, isHeader := strings.CutPrefix(by, "header:")
 	switch {
@@ -259,7 +259,7 @@ func newValueKey(count *stock.Counts, v placeholder.Value) valueKey {
 	}
 }
 
-// keyTemplate returns the template of a key that has only one value.
+// keyTemplate returns a key template that consists of the single placeholder v.
 func keyTemplate(v placeholder.Value) *placeholder.Template {
 	return &placeholder.Template{Use: placeholder.Use{Into: placeholder.Key}, Parts: []placeholder.Part{{OneOf: []placeholder.Value{v}}}}
 }

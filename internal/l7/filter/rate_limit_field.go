@@ -41,7 +41,8 @@ func (f *fieldKey) of(s *l7.Session) (uint64, error) {
 	return key, nil
 }
 
-// ofValue hashes the words of a value, without a scheme and without repetitions of a word.
+// ofValue hashes the words of a header value. It skips an authentication scheme such as "Bearer", and any word that
+// repeats the word before it.
 func (f *fieldKey) ofValue(value string) uint64 {
 	word, rest := cutWord(value)
 	switch second, afterSecond := cutWord(rest); {

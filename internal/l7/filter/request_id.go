@@ -24,9 +24,8 @@ type requestIDSettings struct {
 //
 //	request_id: { header: x-request-id, keep: trusted }
 //
-// The access log has the ID if the header is the default one. An ID that arrives with the
-// request is replaced if it has over 128 bytes, or other characters than letters, digits
-// and . _ - + / = :
+// The access log shows the ID only if the default header is used. An ID that arrives with the request is replaced if it
+// is longer than 128 bytes, or contains anything but letters, digits and . _ - + / = :
 func requestID(n config.Node) (l7.Filter, error) {
 	var c requestIDSettings
 	if err := n.Decode(&c); err != nil {
@@ -65,14 +64,14 @@ func requestID(n config.Node) (l7.Filter, error) {
 	}), nil
 }
 
-// idState is the ID of a request, and the memory of a generated one.
+// idState holds a request's ID, and the buffer in which a generated ID is stored.
 type idState struct {
 	text   string
 	memory [32]byte
 }
 
-// generate sets a random ID of 128 bits. It is unpredictable, because the source of
-// math/rand/v2 is a ChaCha8 generator with a seed of the system.
+// generate sets a random 128-bit ID. It is unpredictable, because math/rand/v2 uses a ChaCha8 generator that is seeded
+// by the operating system.
 func (id *idState) generate() {
 	var raw [16]byte
 	binary.BigEndian.PutUint64(raw[:8], rand.Uint64())
@@ -81,8 +80,7 @@ func (id *idState) generate() {
 	id.text = unsafe.String(&id.memory[0], len(id.memory))
 }
 
-// isValidID reports whether an ID of another system is safe to write into logs and shell
-// commands.
+// isValidID reports whether an ID received from another system is safe to write into logs and shell commands.
 func isValidID(s string) bool {
 	if s == "" || len(s) > 128 {
 		return false

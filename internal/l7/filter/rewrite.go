@@ -142,7 +142,7 @@ func (w *rewriter) upstream(s *l7.Session, r *l7.Request) (err error) {
 
 // forward maps a client's path to the path that the backend gets.
 func (w *rewriter) forward(u *rewritten, path string) string {
-	if w.path != nil && strings.HasPrefix(path, "/") { // not the * of OPTIONS
+	if w.path != nil && strings.HasPrefix(path, "/") { // leave the target of "OPTIONS *" alone
 		if changed := w.path(path, u.to); changed != path {
 			return rooted(changed)
 		}
@@ -150,7 +150,8 @@ func (w *rewriter) forward(u *rewritten, path string) string {
 	return path
 }
 
-// pathRewriter returns the function that rewrites paths, or nil if they are unchanged. to is a sample of the new path.
+// pathRewriter returns the function that rewrites paths, or nil if they are unchanged. The parameter "to" is the
+// replacement path, with sample values in place of its placeholders.
 func pathRewriter(n config.Node, c *rewriteSettings, to string) (func(path, to string) string, error) {
 	prefix, regex := c.Prefix, c.Regex
 	switch {
@@ -189,7 +190,7 @@ func pathRewriter(n config.Node, c *rewriteSettings, to string) (func(path, to s
 // marked matches the leading ~ with which conditions, and nginx, mark a regular expression.
 var marked = regexp.MustCompile(`^~(?:[ ^/]|\*[ ^/]|\(\?)`)
 
-// compileRegex compiles the setting regex of a filter.
+// compileRegex compiles a filter's "regex" setting.
 func compileRegex(n config.Node, regex string) (*regexp.Regexp, error) {
 	if marked.MatchString(regex) {
 		return nil, n.Errorf(`regex needs no ~ in front; remove it, or write \~ for this character`)
@@ -205,7 +206,7 @@ func compileRegex(n config.Node, regex string) (*regexp.Regexp, error) {
 	return re, nil
 }
 
-// replacePrefix replaces prefix by to, with one slash between to and the rest of the path.
+// replacePrefix replaces the path's prefix with the parameter "to", and puts one slash before the rest of the path.
 func replacePrefix(path, prefix, to string) string {
 	rest, ok := l7.CutPrefix(path, prefix)
 	if !ok {
@@ -231,9 +232,8 @@ func replaceRegex(path string, re *regexp.Regexp, to string) string {
 	return path
 }
 
-// rooted returns path with exactly one leading slash. Some backends parse "//name" and `/
-// ame` as a host (WHATWG URL), and serve the path after it. Browsers parse a Location in the same way, after removing
-// any tabs from it.
+// rooted returns path with exactly one leading slash. Some backends parse "//name" and `/\name` as a host (WHATWG URL),
+// and serve the path after it. Browsers parse a Location in the same way, after removing any tabs from it.
 func rooted(path string) string {
 	if strings.HasPrefix(path, "/") && (len(path) == 1 || path[1] != '/' && path[1] != '\\' && path[1] != '\t') {
 		return path

@@ -28,9 +28,9 @@ type queryEdits struct {
 type queryRewriter struct {
 	to      []queryPiece // the query part of the "to" setting; nil if it has none
 	prefix  string
-	pattern *regexp.Regexp          // nil with a prefix
-	removed []string                // also the names in set
-	set     []*placeholder.Template // Use.Field is the name, with escapes
+	pattern *regexp.Regexp          // the compiled "regex" setting; nil if "prefix" is used instead
+	removed []string                // the parameter names in query.remove and query.set
+	set     []*placeholder.Template // the values in query.set; Use.Field holds the escaped parameter name
 }
 
 // queryPiece is a literal text, optionally followed by a reference to a group of the filter's regex.

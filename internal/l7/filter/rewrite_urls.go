@@ -98,7 +98,7 @@ func withoutCommonEnd(a, b string) (string, string) {
 	}
 }
 
-// cutFolder returns the part of a path after a folder, which has no final slash.
+// cutFolder returns the part of path that follows folder. folder must not end in a slash.
 func cutFolder(path, folder string) (rest string, ok bool) {
 	if folder == "" {
 		return path, true
@@ -158,8 +158,8 @@ func (u *rewritten) isClientHost(host string) bool {
 	return strings.EqualFold(host, withoutDefaultPort(u.host)) || strings.EqualFold(host, withoutDefaultPort(u.publicHost))
 }
 
-// isBackendHost reports whether the authority of a URL is the Host that the backend got. Servers add
-// the port on which they listen.
+// isBackendHost reports whether the authority of a URL is the Host that the backend got. It allows an extra port,
+// because servers often add the port on which they listen.
 func isBackendHost(host, sent string) bool {
 	sent = withoutDefaultPort(sent)
 	return len(host) >= len(sent) && strings.EqualFold(host[:len(sent)], sent) && (len(host) == len(sent) || host[len(sent)] == ':')
@@ -206,7 +206,7 @@ type urlParts struct {
 
 func (u urlParts) String() string { return u.scheme + u.host + u.path + u.rest }
 
-// splitURL splits a URL of HTTP or an absolute path (RFC 3986, section 4.2).
+// splitURL splits an HTTP URL or an absolute path (RFC 3986, section 4.2).
 func splitURL(text string) (u urlParts, ok bool) {
 	if end := strings.IndexAny(text, "?#"); end >= 0 {
 		text, u.rest = text[:end], text[end:]

@@ -20,9 +20,9 @@ const (
 
 // List keeps objects of one type for reuse.
 //
-// The next user of an object serves another client, so Reset must leave nothing that it could read:
-// each field is zero or an empty slice, which may keep its capacity. A field without data of a request,
-// such as a serial number, is exempt by the tag `recycle:"keep"`. If Poison is set, Put panics on any other.
+// A reused object serves a different client, so Reset must leave no data behind. Each field must be zero or an empty
+// slice, which may keep its capacity. To exempt a field that holds no request data, such as a serial number, tag it
+// `recycle:"keep"`. If Poison is set, Put panics when it finds any other field that was not cleared.
 type List[T any, P interface {
 	*T
 	Reset()
@@ -42,7 +42,8 @@ func (f *List[T, P]) Get() *T {
 	return o
 }
 
-// oldest is Get with a quarantine.
+// oldest is like Get, but delays reuse. It returns the object that has been free for longest, or a new one if the list
+// is too short; see the constant quarantine.
 func (f *List[T, P]) oldest() *T {
 	if len(f.free) <= quarantine {
 		return new(T)

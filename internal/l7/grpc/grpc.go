@@ -42,8 +42,9 @@ func IsServerFault(status string) bool {
 	return false
 }
 
-// ExpectsStatus reports whether the client of a request reads a grpc-status instead of the HTTP
-// status. Other methods than POST do not count, because a cache in front could store the 200.
+// ExpectsStatus reports whether the client of a request reads a grpc-status instead of the HTTP status. Only POST
+// requests qualify. gRPC errors are sent with HTTP status 200, so with another method a downstream cache might store
+// the error.
 func ExpectsStatus(req *l7.Request) bool {
 	return req != nil && req.Method == "POST" && (IsNative(req) || isGRPCWeb(req))
 }
@@ -92,8 +93,8 @@ func Status(e *l7.Error) int {
 	return 2 // UNKNOWN
 }
 
-// Deadline returns the time at which the client of a call stops waiting, from its
-// grpc-timeout; 0: it sent none. began is the start of the call on the same clock.
+// Deadline returns the time at which the client stops waiting for a call, or 0 if it sent no valid grpc-timeout. began
+// is when the call started, and the result uses the same clock.
 func Deadline(req *l7.Request, began time.Duration) time.Duration {
 	v, ok := req.Header.Lookup("grpc-timeout")
 	if !ok || !IsCall(req) {

@@ -242,7 +242,7 @@ func (r *Request) otherVersion(buf []byte, l *Limits, rest []byte) (event, *Erro
 	switch {
 	case err == errVersionForm:
 		err = r.versionError()
-	case err == errVersion && r.Method == "PRI": // the HTTP/2 preface with a different end
+	case err == errVersion && r.Method == "PRI": // the input begins like the HTTP/2 preface
 		err = errNotHTTP
 	}
 	if err != nil {

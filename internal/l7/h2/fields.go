@@ -105,7 +105,7 @@ func (b *block) add(name, value string, config *Config) {
 	b.field(name, value, config.Client)
 }
 
-// cost returns how many resets the decoding of this section counts for.
+// cost returns the penalty for decoding an oversized section, expressed as a number of stream resets.
 func (b *block) cost() int {
 	switch {
 	case b.bomb:

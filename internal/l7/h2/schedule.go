@@ -152,7 +152,8 @@ func (c *Conn) removeSender(s *Stream) {
 	s.next, s.prev = nil, nil
 }
 
-// sendable reports whether s has data and a window, or only its end to send.
+// sendable reports whether s can send a frame: either it has queued data and an open send window, or only its
+// END_STREAM is left and HoldEnds is off.
 func (c *Conn) sendable(s *Stream) bool {
 	if s.queue.size > 0 {
 		return s.sendWindow > 0

@@ -105,7 +105,7 @@ func (c *Conn) add(id uint32) *Stream {
 	return s
 }
 
-// finish marks s as ended in both directions. reap calls Handler.Closed.
+// finish marks s as ended in both directions. Handler.Closed is called later, by Conn.reap.
 func (c *Conn) finish(s *Stream) {
 	if !s.has(finished | removed) {
 		s.flags |= finished

@@ -31,7 +31,7 @@ func (c *Control) Receive(p []byte) error {
 		case kind == frameSettings:
 			c.received = true
 			err = checkSettings(payload)
-		default: // accept skips all others
+		default: // PRIORITY_UPDATE, the only other type that Control.accept lets through
 			err = c.priorityUpdate(payload)
 		}
 		if err != nil {

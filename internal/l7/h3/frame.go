@@ -35,9 +35,9 @@ type frames struct {
 	empty     int    // frames without content so far: unknown ones, and DATA of length 0
 }
 
-// next returns the first frame in p and the bytes after it. A DATA frame may be returned in pieces. some is false if p
-// has no more frames. For each frame type, the function accept returns an error or the most bytes to collect. The
-// payload is valid until the next call.
+// next returns the first frame in p and the bytes after it. A DATA frame may be returned in pieces. The result "some"
+// is false if p has no more frames. The accept callback gets each frame's type, and returns either an error or the
+// largest payload to collect, where 0 means to skip the frame. The payload is valid until the next call.
 func (f *frames) next(
 	p []byte, accept func(frameType) (maxPayload uint64, err *Error),
 ) (kind frameType, payload, rest []byte, some bool, err *Error) {

@@ -18,7 +18,7 @@ type Decoder struct {
 // maxSection bounds the encoded size of a header section. The Config passed to NewDecoder bounds the decoded size.
 const maxSection = 128 << 10
 
-// NewDecoder returns a decoder with the limits HeaderList and Fields of an h2.Config.
+// NewDecoder returns a decoder that enforces the limits c.HeaderList and c.Fields.
 func NewDecoder(c h2.Config) *Decoder {
 	return &Decoder{section: h2.NewSection(c), qpack: qpack.NewDecoder()}
 }

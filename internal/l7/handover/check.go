@@ -11,7 +11,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Bounds of numbers, far beyond real ones and far below an overflow.
+// These bound the numbers in a Group. They are far above any real value, but low enough to rule out overflow.
 const (
 	maxDuration = 50 * 365 * 24 * time.Hour
 	maxCount    = 1 << 60
@@ -89,9 +89,11 @@ type end struct {
 	stream     uint32
 }
 
-// checkLinks checks the exchanges, and that each request of a client and each use of a backend has exactly one.
+// checkLinks validates each exchange. It also checks that every request in progress, on a client connection or a
+// backend connection, belongs to exactly one exchange.
 func (g *Group) checkLinks() error {
-	clients, backends := map[end]bool{}, map[end]bool{} // true: it needs an exchange
+	// The value is true for a connection or stream that must have an exchange.
+	clients, backends := map[end]bool{}, map[end]bool{}
 	for i, c := range g.Clients {
 		if c.H1 != nil && c.H1.Current != nil {
 			clients[end{i, 0}] = true
@@ -160,7 +162,7 @@ func (x *Exchange) check() error {
 		durations(limit.Request, limit.Attempt, limit.Idle, limit.Tunnel, limit.Total))
 }
 
-// checkSides compares the progress of x with that of its HTTP/1 connections.
+// checkSides checks that x and its HTTP/1 connections agree on how far the request and the response have got.
 func (x *Exchange) checkSides(c *Client, b *Backend) error {
 	hasBody := x.Response != nil && !x.IsTunnel()
 	if b.H1 != nil && (b.H1.Body != nil) != hasBody {

@@ -13,9 +13,9 @@ type PanicError struct {
 
 func (e *PanicError) Error() string { return fmt.Sprintf("panicked: %v", e.Value) }
 
-// Contain returns the error of step, or a *PanicError. A handover joins the state of one build and configuration with the
-// objects of another, and a fault in a rare combination must not end the other connections of both workers. step must leave
-// nothing half changed that the caller cannot close.
+// Contain calls step and returns its error, or a *PanicError if step panics. A handover loads state from one build and
+// configuration into another, so a bug may show up only in a rare combination. Such a bug must not crash a worker and
+// end all its other connections. If step panics halfway, the caller must still be able to close what it left behind.
 func Contain(step func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -36,7 +36,7 @@ type Exchange struct {
 
 // Route identifies a route in a configuration that may have changed since the request began.
 type Route struct {
-	Match    string `json:"match"`    // matchtext.Full
+	Match    string `json:"match"`    // the route's conditions, as formatted by matchtext.Full
 	Position int    `json:"position"` // position in the list of routes
 }
 

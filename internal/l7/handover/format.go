@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// Formats is a set of versioned parts of the state. The receiver names those that it reads, and the sender detaches only
-// the groups that need no other one.
+// Formats is a set of wire formats, each of which is one version of one part of the state, such as TLS or HTTP/2. The
+// receiver lists the formats that it can read, and the sender hands over only the groups that need no others.
 type Formats uint8
 
 // The formats.
@@ -69,7 +69,7 @@ func (g *Group) needs() Formats {
 	return f
 }
 
-// envelope is an entry of a batch. All formats have its first three fields.
+// envelope wraps one group in a batch. Version, Kind and Sockets are present in every format.
 type envelope[T any] struct {
 	Version int    `json:"version"`
 	Kind    string `json:"kind"`
@@ -81,7 +81,7 @@ type envelope[T any] struct {
 }
 
 const (
-	envelopeVersion = 1 // receivers reject any other number, so new formats are new kinds
+	envelopeVersion = 1 // receivers reject any other version, so a new format must use a new Kind instead
 	kindGroup       = "group"
 )
 

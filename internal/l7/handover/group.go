@@ -51,10 +51,12 @@ type Client struct {
 	Listener string         `json:"listener"`
 	Peer     netip.AddrPort `json:"peer"`
 	Local    netip.AddrPort `json:"local"`
-	// Bind is the listener's bind address at the last time that it covered the connection's address.
+	// Bind is the listener's bind address. If a reload has moved the listener away from the connection's address, Bind
+	// is the last bind address that still covered it.
 	Bind    netip.AddrPort `json:"bind,omitzero"`
 	Counted Counted        `json:"counted,omitzero"`
-	// Drains is set if the connection's row now has another owner, or its address now belongs to another listener.
+	// Drains is set if another node now owns the connection's row in the forwarding table, or the connection's address
+	// now belongs to another listener.
 	Drains bool  `json:"drains,omitempty"`
 	Opened int64 `json:"-"` // Unix time in ns, or 0 if unknown; see envelope
 
@@ -175,14 +177,15 @@ func (g *Group) FDs() (all []int) {
 	return all
 }
 
-// Close closes the descriptors of this process. The connections stay open if another process has them.
+// Close closes this process's descriptors for the group. The connections stay open if another process holds them too.
 func (g *Group) Close() {
 	for _, s := range g.Sockets() {
 		unix.Close(s.FD)
 	}
 }
 
-// CheckTransport returns what prevents Detach now, and the format that the result needs.
+// CheckTransport returns the obstacle that prevents detaching t now, or None. It also returns the formats that the
+// receiver must support to take over t.
 func CheckTransport(t loop.Transport) (Obstacle, Formats) {
 	switch t := t.(type) {
 	case *loop.Conn:
@@ -200,7 +203,8 @@ func CheckTransport(t loop.Transport) (Obstacle, Formats) {
 	return Busy, 0
 }
 
-// Detach removes a transport that has passed CheckTransport from its loop. From then on only the result has its keys.
+// Detach removes t from its loop. t must have passed CheckTransport. Afterwards, only the returned Socket holds the TLS
+// keys.
 func Detach(t loop.Transport) (s Socket) {
 	if secure, ok := t.(*tlsconn.Conn); ok {
 		s.FD, s.Unsent, s.TLS = secure.Detach()
@@ -210,8 +214,9 @@ func Detach(t loop.Transport) (s Socket) {
 	return s
 }
 
-// AttachClient continues the connection of a client on raw, for u. A socket must be attached at most once, in one
-// process: two holders of the same keys would reuse nonces. If the loop cannot watch the socket, u gets Ended later.
+// AttachClient resumes a handed-over client connection. It sets up raw with the socket, and delivers the input to u. A
+// socket must be attached at most once, in one process: two holders of the same keys would reuse nonces. If the loop
+// cannot watch the socket, u gets Ended later.
 func (s *Socket) AttachClient(l *loop.Loop, raw *loop.Conn, u loop.User) loop.Transport {
 	raw.Adopt(l, s.FD, u, false, 0, s.Unsent)
 	return s.transport(l, raw, u)

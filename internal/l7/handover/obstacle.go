@@ -16,7 +16,7 @@ const (
 	Version          // the receiver cannot read its state
 
 	HTTP3           // the state is private to quic-go
-	TLS             // crypto/tls protects the records
+	TLS             // the connection uses crypto/tls, whose state cannot be exported
 	Node            // the client is another node, which reconnects
 	ListenerChanged // its listener is gone, has another protocol, or no longer accepts its certificate
 	Rejected        // the receiver rejected it, or a step of its handover failed

@@ -6,8 +6,9 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// The sender estimates the size of a group before it copies anything. The estimate must include each part whose length a peer
-// controls. HPACK lets a client repeat a field almost for free, so the state can be far larger than the memory that it had.
+// The sender estimates the size of a group before it copies anything. The estimate must include each part whose length
+// a peer controls. HPACK lets a client repeat a field almost for free, so the exported state can be far larger than the
+// memory that the live connection used.
 
 // MaxGroupBytes returns the largest estimated size that a group may have, given the worker's memory limit and current
 // use, all in bytes. While it is encoded into a message, a group takes up to ten times its size. That may raise memory
@@ -18,8 +19,8 @@ func MaxGroupBytes(limit, used int64) int {
 	return int(min(max(free/10, limit/32, 4<<20), 32<<20))
 }
 
-// MaxEncodedBytes bounds the encoding of a group, which is a third longer than its state. With the groups before it in a
-// batch, it fits a message of 64 MiB.
+// MaxEncodedBytes bounds the size of an encoded group, which base64 makes a third larger than the raw state. A group of
+// this size still fits in a 64 MiB message, together with the groups before it in the batch.
 const MaxEncodedBytes = 48 << 20
 
 // The sizes of the parts with a fixed length, in bytes.

@@ -137,8 +137,8 @@ func isFieldList(s string) bool {
 	return found
 }
 
-// targetedControl reads CDN-Cache-Control (RFC 9213), which replaces Cache-Control and
-// Expires. It reports false when the field is absent, empty or no valid dictionary.
+// targetedControl reads CDN-Cache-Control (RFC 9213), which replaces Cache-Control and Expires. It reports false when
+// the field is absent, empty or not a valid dictionary.
 func targetedControl(fields []h1.Field) (control, bool) {
 	c := noControl
 	empty, typed := true, true

@@ -57,9 +57,9 @@ type Reason uint8
 // The reasons. None means that nothing prevents caching.
 const (
 	None              Reason = iota
-	Method                   // neither GET nor HEAD; or the response of a HEAD
+	Method                   // the method is neither GET nor HEAD, or the response answers a HEAD
 	Condition                // If-Match or If-Unmodified-Since: only the origin evaluates them
-	Range                    // a 206 or 416 is the response to a range only
+	Range                    // the response is a 206 or 416, which applies only to the requested range
 	Status                   // a status that describes the request, or an unknown one with must-understand
 	NoStore                  // Cache-Control: no-store
 	Private                  // Cache-Control: private

@@ -12,7 +12,8 @@ import (
 // method succeeded (RFC 9111 section 4.4).
 func Invalidates(method string, status int) bool {
 	switch method {
-	case "GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "SEARCH", "PROPFIND", "REPORT": // safe by the registry of methods
+	case "GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "SEARCH", "PROPFIND", "REPORT":
+		// IANA's HTTP method registry lists these methods as safe.
 		return false
 	}
 	return 200 <= status && status < 400

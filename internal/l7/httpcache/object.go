@@ -13,8 +13,8 @@ type Object struct {
 	Modified int64 // Last-Modified, or 0 if there was none
 
 	Lifetime        int32 // how long it is fresh, from Born on
-	StaleRevalidate int32 // after Lifetime, it is served while it is refreshed
-	StaleError      int32 // after Lifetime, it is served when the refresh fails
+	StaleRevalidate int32 // how long after Lifetime it may be served during a refresh
+	StaleError      int32 // how long after Lifetime it may be served if the refresh fails
 
 	Status    uint16
 	Immutable bool // a client's reload does not cause a validation
@@ -73,7 +73,7 @@ type Use uint8
 
 // The uses.
 const (
-	Validate Use = iota // only after the backend confirmed or replaced it
+	Validate Use = iota // ask the backend first, which confirms or replaces it
 	Stale               // serve it, and refresh it at the same time (stale-while-revalidate)
 	Fresh               // serve it
 )

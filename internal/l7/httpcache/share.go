@@ -17,7 +17,8 @@ func MayBeShared(fields []h1.Field, now time.Time) bool {
 	return c.mayBeShared(ok && end > now.Unix())
 }
 
-// mayBeShared is MayBeShared for one field. expires tells whether the response has an Expires in the future.
+// mayBeShared implements MayBeShared for the directives in c. expires is set if the response has an Expires in the
+// future.
 func (c *control) mayBeShared(expires bool) bool {
 	lifetime := c.sharedMaxAge
 	if lifetime < 0 {

@@ -82,7 +82,8 @@ func appendValues(dst []byte, name string, fields []h1.Field, fold bool) []byte 
 		if !httpfield.SameName(fields[i].Name, name) {
 			continue
 		}
-		if !equalFold(fields[i].Name, name) { // no field value contains a carriage return
+		// The name is spelled differently. CR is a safe delimiter, because no field value contains one.
+		if !equalFold(fields[i].Name, name) {
 			dst = append(appendLower(append(dst, '\r'), fields[i].Name), ':')
 			dst = append(append(dst, fields[i].Value...), '\r')
 			continue
@@ -137,7 +138,8 @@ func appendCodings(dst []byte, fields []h1.Field) []byte {
 			case coding == "*" && refused:
 				coding = "*;q=0"
 			case coding == "*":
-			case equalFold(coding, "identity") != refused: // accepted without being listed
+			case equalFold(coding, "identity") != refused:
+				// Skip entries that only restate the default: identity is accepted, and other codings are refused.
 				continue
 			}
 			if n == maxCodings {

@@ -10,12 +10,14 @@ import (
 // The case of letters does not matter, and all punctuation is equal, because some backends read x_b3.flags as
 // x-b3-flags. Globs never change, and may be used concurrently.
 
-// Globs has patterns.
+// Globs is a list of compiled name patterns.
 type Globs []pattern
 
 type pattern struct {
-	pieces  [][]byte // between its stars
-	letters uint64   // that a name needs; most names fail at this one comparison
+	pieces [][]byte // the literal texts between the "*" wildcards
+	// letters is a bit mask of the characters that a matching name must contain. It rules out most names with a single
+	// comparison.
+	letters uint64
 }
 
 // NewGlobs compiles patterns, in which * stands for any text.
@@ -55,7 +57,8 @@ func matches(pieces [][]byte, name []byte) bool {
 	return ok && bytes.HasSuffix(name, pieces[last])
 }
 
-// fold appends the one spelling of a name, and returns a bit for each of its bytes.
+// fold appends the canonical spelling of a name, with lower-case letters and "-" for all punctuation. letters is a bit
+// mask of the characters in that spelling.
 func fold(dst []byte, name string) (_ []byte, letters uint64) {
 	for i := range len(name) {
 		c := name[i]

@@ -22,11 +22,10 @@ func EqualFold(a, b string) bool {
 	return true
 }
 
-// MatchesCGI reports whether some backends cannot distinguish field from name. CGI
-// variables have an underscore instead of a hyphen (RFC 3875, section 4.1.18), and with
-// lighttpd and PHP instead of other punctuation as well. So a client cannot send x_user
-// or x.user beside the x-user that a filter sets. If name has other punctuation than
-// hyphens, only the exact name matches.
+// MatchesCGI reports whether some backends would mistake the received name field for name. CGI turns hyphens into
+// underscores (RFC 3875, section 4.1.18), and lighttpd and PHP do the same with other punctuation. Comparing this way
+// stops a client from sending x_user or x.user alongside the x-user that a filter sets. Punctuation in name other than
+// a hyphen must match exactly.
 func MatchesCGI(field, name string) bool {
 	if len(field) != len(name) {
 		return false
@@ -67,7 +66,8 @@ var cgiByte = func() (t [256]byte) {
 	return t
 }()
 
-// NameByte returns the one spelling of a byte of a name: a letter in lower case, a digit, or a hyphen for all others.
+// NameByte returns the canonical form of a byte in a field name. Letters become lower case, digits are unchanged, and
+// everything else becomes a hyphen.
 func NameByte(c byte) byte {
 	if cgiByte[c] == '_' {
 		return '-'
@@ -95,8 +95,8 @@ func IsCredential(name string) bool {
 	return EqualFold(name, "authorization") || EqualFold(name, "cookie")
 }
 
-// BelongsToClient reports whether clients commonly send a field on their own behalf. Other backends and the proxy itself
-// need it, so it is never removed before routing only because a filter overwrites it.
+// BelongsToClient reports whether clients commonly send a field on their own behalf. Such a field is not removed before
+// routing, even if some filter overwrites it, because other backends and the proxy itself still need it.
 func BelongsToClient(name string) bool {
 	for _, one := range clientFields {
 		if EqualFold(name, one) {
@@ -120,8 +120,8 @@ var (
 	clientFamilies = []string{"accept-", "content-", "if-", "access-control-request-", "sec-fetch-", "sec-websocket-"}
 )
 
-// IsPlainName reports whether hyphens are the only punctuation in a name. A trusted proxy
-// sets only such fields, and may forward a client's X_Forwarded_For.
+// IsPlainName reports whether hyphens are the only punctuation in a name. The fields that a trusted proxy sets have
+// plain names. A field such as X_Forwarded_For may have come from the client and merely passed through that proxy.
 func IsPlainName(name string) bool {
 	for i := range len(name) {
 		if c := name[i]; c != '-' && cgiByte[c] == '_' {
@@ -149,7 +149,8 @@ var proxyFields = ByLength(
 	"proxy",
 )
 
-// proxyInitials has a bit for the first letter of each of proxyFields, in either case. It excludes most names at once.
+// proxyInitials holds, for each name length, a bit mask of the first letters in proxyFields, ignoring case. It rules
+// out most names without a string comparison.
 var proxyInitials = func() (byLength [len(proxyFields)]uint32) {
 	for _, name := range slices.Concat(proxyFields[:]...) {
 		byLength[len(name)] |= 1 << (name[0] % 32)
@@ -241,8 +242,8 @@ func ContinuesAuthentication(status int, h []h1.Field) bool {
 	return false
 }
 
-// HasConnectionScheme reports whether credentials or a challenge begin with such a scheme. It accepts
-// any continuation, because backends differ in the separators that they accept.
+// HasConnectionScheme reports whether credentials or a challenge begin with a scheme that authenticates the whole
+// connection, such as NTLM. It ignores what follows the scheme's name, because backends accept different separators.
 func HasConnectionScheme(s string) bool {
 	s = strings.TrimLeft(s, " \t")
 	for _, scheme := range [...]string{"ntlm", "nego", "kerberos", "credssp", "pku2u", "gss"} { // also Negotiate, Nego2 and GSS-Negotiate

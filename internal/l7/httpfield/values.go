@@ -17,11 +17,12 @@ const (
 	InHeader Part = iota
 	InCookie
 	InQuery
-	InQueryWithSemicolons // as backends read it that also split at ";"
+	InQueryWithSemicolons // the query, split at ";" as well as "&", as some backends do
 )
 
-// Values calls see with each value that some backend reads under a name, in the request with these fields and this target.
-// exact is false for a spelling of the name that only some backends accept. Parameters are not decoded.
+// Values finds every value that some backend could read under name in this part of a request, and passes it to the
+// callback. h and target are the request's header and target. exact is false if the name is spelled in a way that only
+// some backends accept. Query parameters are not decoded.
 func (p Part) Values(h []h1.Field, target, name string, see func(value string, exact bool)) {
 	switch p {
 	case InHeader:
@@ -48,7 +49,7 @@ func (p Part) Values(h []h1.Field, target, name string, see func(value string, e
 
 // Cookie is a cookie of a request.
 type Cookie struct {
-	Text        string // between two semicolons, without the spaces before it
+	Text        string // the whole name=value pair, without leading spaces
 	Name, Value string // without outer spaces, and the value without the quotes around it
 }
 

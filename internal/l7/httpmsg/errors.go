@@ -10,7 +10,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// RequestError translates an error of the codec into the error of the request.
+// RequestError converts a parser error into the l7.Error with which the request is rejected.
 func RequestError(err error) *l7.Error {
 	e := &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: err}
 	var codec *h1.Error
@@ -42,7 +42,7 @@ func ResponseError(err error) *l7.Error {
 	return &l7.Error{Status: 502, Source: l7.FromUpstream, Reason: lb.UpstreamProtocol, Sent: true, Err: err}
 }
 
-// VersionOf returns the version with this minor number of HTTP/1.
+// VersionOf returns the l7.Version for HTTP/1.minor.
 func VersionOf(minor int) l7.Version {
 	if minor == 0 {
 		return l7.HTTP10
@@ -76,8 +76,8 @@ func DialError(err error) *l7.Error {
 var errNotDialed = errors.New("lbd was too busy, or too short of TCP memory, to start connecting to the backend")
 
 // ConnectTimeoutError returns the error of an attempt that has no connection after connect_timeout. If the connection
-// was still queued in the event loop, the backend has never heard of it. The error then blames lbd, so that a crowd
-// cannot get healthy backends ejected.
+// was still queued in the event loop, the backend has never heard of it. The error then blames lbd, so that a traffic
+// surge cannot get healthy backends ejected.
 func ConnectTimeoutError(wasQueued bool) *l7.Error {
 	if wasQueued {
 		return &l7.Error{Status: 503, Reason: lb.Overload, Err: errNotDialed}

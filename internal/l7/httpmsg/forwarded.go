@@ -136,7 +136,8 @@ func AddPort(h l7.Header, text []byte, s *l7.Session) (l7.Header, []byte) {
 // of the client's URL, because the local port could lead to links such as https://shop.example:80.
 func ClientPort(s *l7.Session) uint16 {
 	r := s.Request
-	if r.Local.IsValid() && !r.Header.Has("x-forwarded-proto") { // the request is cleaned
+	// X-Forwarded-Proto was already removed from the request unless a trusted proxy sent it.
+	if r.Local.IsValid() && !r.Header.Has("x-forwarded-proto") {
 		return r.Local.Port()
 	}
 	host, _ := h1.ParseAuthority(cmp.Or(r.Header.Get("x-forwarded-host"), r.Host))
@@ -147,9 +148,9 @@ func textFrom(text []byte, from int) string {
 	return unsafe.String(unsafe.SliceData(text[from:]), len(text)-from)
 }
 
-// appendForwarded appends the value of a Forwarded field (RFC 7239): the elements of a
-// trusted proxy, or those that its X-Forwarded-For corresponds to, and the element of
-// this proxy.
+// appendForwarded appends the value of a Forwarded field (RFC 7239). The value starts with the Forwarded elements that
+// a trusted proxy sent. If there are none, they are built from that proxy's X-Forwarded-For, or from the client address
+// that it reported. This proxy's own element comes last.
 func appendForwarded(b []byte, f *ForwardedFields, in *l7.Request) []byte {
 	if f.list != "" {
 		b = append(append(b, f.list...), ", "...)

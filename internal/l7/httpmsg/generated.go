@@ -38,7 +38,7 @@ func ErrorResponse(req *l7.Request, e *l7.Error) *l7.Response {
 	return res
 }
 
-// File is the file that a route with respond serves. All requests share it.
+// File is a file served by a route's "respond" action. All requests share it.
 type File struct {
 	content []byte
 	tag     string
@@ -49,7 +49,7 @@ func NewFile(content []byte, digest [32]byte) *File {
 	return &File{content, `"` + hex.EncodeToString(digest[:12]) + `"`}
 }
 
-// FixedResponse returns the response of a route with respond. file is nil unless the route names one.
+// FixedResponse returns the response for a route's "respond" action. file is nil unless the route names one.
 func FixedResponse(s *l7.Session, r *config.Respond, file *File) (*l7.Response, *l7.Error) {
 	res := &l7.Response{Status: r.Status, Body: []byte(r.Body)}
 	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
@@ -91,8 +91,8 @@ func badValue(err error) *l7.Error {
 	return &l7.Error{Status: 400, Source: l7.FromClient, Reason: lb.BadRequest, Err: errors.Unwrap(err)}
 }
 
-// RedirectResponse returns the response of a route with redirect. Parts of the URL that the
-// route does not set are those of the request.
+// RedirectResponse returns the response for a route's "redirect" action. Any part of the URL that the route does not
+// set is taken from the request.
 func RedirectResponse(s *l7.Session, r *config.Redirect) (*l7.Response, *l7.Error) {
 	host, target, err := route.RedirectTo(s, r)
 	if err != nil {
@@ -103,7 +103,7 @@ func RedirectResponse(s *l7.Session, r *config.Redirect) (*l7.Response, *l7.Erro
 		host = s.Request.HostOrLocal()
 		if scheme != s.Scheme() {
 			a, _ := h1.ParseAuthority(host)
-			host = a.Name // the port of one scheme is wrong for the other
+			host = a.Name // drop the port, which belongs to the old scheme
 		}
 	}
 	res := &l7.Response{Status: r.Status}

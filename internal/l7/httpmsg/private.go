@@ -21,7 +21,8 @@ func MakePrivate(h *l7.Header) {
 			var directive string
 			directive, rest = cutDirective(rest)
 			switch name, _, _ := strings.Cut(directive, "="); strings.ToLower(strings.TrimSpace(name)) {
-			case "", "public", "private", "s-maxage": // with a value, private permits storing
+			case "", "public", "private", "s-maxage":
+				// Drop these. That includes private="name", which would let shared caches store the response.
 			default:
 				directives = append(directives, directive)
 			}
@@ -53,8 +54,8 @@ func overridesCacheControl(f l7.Field) bool {
 		httpfield.EqualFold(f.Name, "x-accel-expires")
 }
 
-// IsShareable reports whether a response allows shared caches to send it to other clients, and has
-// no cookies that show otherwise.
+// IsShareable reports whether shared caches may send a response to other clients. A response that sets a cookie never
+// counts as shareable.
 func IsShareable(h l7.Header) bool {
 	return !h.Has("set-cookie") && httpcache.MayBeShared(h, time.Now())
 }

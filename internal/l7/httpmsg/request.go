@@ -63,7 +63,7 @@ func HasConnectionCredentials(h l7.Header) bool {
 	return false
 }
 
-// SpoilFields overwrites h, so that tests find code that keeps it without a copy.
+// SpoilFields overwrites h with garbage, so that tests catch code that holds on to the header without copying it.
 func SpoilFields(h l7.Header) {
 	for i := range h {
 		h[i] = l7.Field{Name: "spoiled", Value: "kept without a copy"}

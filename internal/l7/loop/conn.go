@@ -332,7 +332,8 @@ func (c *Conn) Movable() bool {
 func (c *Conn) HandOver() (fd int, unsent []byte) {
 	unsent = append([]byte(nil), c.out[c.sent:]...)
 	c.dropOutput()
-	if c.origin == accepted && c.rate.doublings != 0 { // the other process assumes the default
+	// Restore the default limit on unsent bytes, because the other process assumes it.
+	if c.origin == accepted && c.rate.doublings != 0 {
 		limitUnsent(int(c.fd), maxUnsent)
 	}
 	return c.Release(), unsent

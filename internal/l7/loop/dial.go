@@ -31,7 +31,7 @@ type dial struct {
 type Remote struct {
 	Addr      netip.AddrPort // if this is invalid, Path is used
 	Second    netip.Addr     // another address of the same server, tried if Addr fails; optional
-	KeepAlive bool           // the connection may be silent for long
+	KeepAlive bool           // enable TCP keep-alive, for a connection that may stay silent for long
 	Path      string         // the path of a Unix socket
 	From      netip.Addr     // the local address; if it is invalid, the kernel selects one
 	// Priority starts the connection even if kernel TCP memory is short. Set it when dialling on behalf of a client

@@ -86,7 +86,7 @@ func (ln *Listener) ready(uint32) {
 		case unix.EAGAIN:
 			return
 		case unix.ECONNABORTED, unix.EINTR, unix.EPROTO, unix.EPERM:
-			// this connection failed; the next one may not
+			// Only this connection failed, so try the next one.
 		default: // EMFILE, ENFILE, ENOBUFS, ENOMEM: epoll would report the listener in every turn
 			ln.pause()
 			return

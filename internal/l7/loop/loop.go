@@ -61,7 +61,7 @@ type Loop struct {
 	slept     bool // the loop has slept since the last turn
 	stopped   bool
 
-	stallTimeout time.Duration // the constant, except in tests
+	stallTimeout time.Duration // the constant stallTimeout; only tests change it
 	minRate      int64         // bytes per second that the peer of a blocked write has to read
 
 	wheel    wheel
@@ -398,7 +398,7 @@ func (l *Loop) signal() {
 	_, _ = rawWrite(l.wake, one[:]) // fails only if the counter is full, which also wakes the loop
 }
 
-// waker is the loop as the target of its eventfd.
+// waker adapts a Loop to the target interface, to handle wake-ups from the loop's eventfd.
 type waker Loop
 
 func (w *waker) ready(uint32) {

@@ -134,8 +134,8 @@ func (s *memoryPressure) Expired(*Timer) {
 	}
 }
 
-// closeStalled closes connections whose time without progress exceeds the parameter after. It starts with the one that
-// has stalled longest, and closes at most max(maxClosed, minClosed).
+// closeStalled closes connections that have made no progress for longer than the given duration. It starts with the one
+// that has stalled longest, and closes at most max(maxClosed, minClosed).
 func (s *memoryPressure) closeStalled(after time.Duration, maxClosed int) {
 	now := s.loop.now
 	s.stalled = 0

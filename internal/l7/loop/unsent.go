@@ -180,5 +180,6 @@ func (c *Conn) RTT() time.Duration {
 	if c.closed || !rawTCPInfo(int(c.fd), &info) {
 		return 0
 	}
-	return time.Duration(min(info.Min_rtt, info.Rtt)) * time.Microsecond // the minimum is 2^32-1 without a sample
+	// Min_rtt is 2^32-1 until the kernel has measured a round trip, so cap it with Rtt.
+	return time.Duration(min(info.Min_rtt, info.Rtt)) * time.Microsecond
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/fairshare"
 )
 
-// At limits.memory, the proxy rejects only the client networks that hold more than the average. Their
-// open connections can still grow, so above ClosePercent the largest networks lose connections. Above
-// CeilingPercent it rejects all clients.
+// When memory use reaches limits.memory, the proxy rejects only the client networks that use more memory than the
+// average. Their open connections can still grow, so above ClosePercent of the limit it also closes connections of the
+// largest networks. Above CeilingPercent of the limit it rejects all clients.
 const (
 	ClosePercent   = 110
 	CeilingPercent = 125     // with `auto`, 88 % of the memory of the host
@@ -69,7 +69,7 @@ func (held networkBytes) total() (sum int64) {
 	return sum
 }
 
-// fairShare returns the bytes from which a network is large.
+// fairShare returns the memory use at which a network counts as large: the average, but at least MinLargeClient.
 func (held networkBytes) fairShare() int64 {
 	return max(MinLargeClient, held.total()/int64(max(1, len(held))))
 }

@@ -88,7 +88,7 @@ func NextLevel(now int32, used, limit int64) int32 {
 	return Normal
 }
 
-// FreeUnused collects garbage and returns unused memory to the system, if freeDue.
+// FreeUnused collects garbage and returns unused memory to the system, if freeDue says that it is time.
 func (m *Watcher) FreeUnused(used int64) {
 	if !m.freeDue(used, time.Now()) {
 		return
@@ -106,10 +106,10 @@ func (m *Watcher) Free() {
 	m.lastFree, m.lastFreeCycle = time.Now(), m.gcCycles
 }
 
-// freeDue reports whether FreeUnused should return unused memory to the system: memory is
-// short, or the garbage collector has run since the last time, but not in the last seconds.
-// After a burst of requests it may not run again for minutes. If memory use grows by a
-// quarter, freeInterval starts again at its minimum.
+// freeDue reports whether FreeUnused should return unused memory to the system now. That is the case if memory is
+// short, or if a burst of requests has ended: the garbage collector has run since memory was last returned, but has
+// been quiet for a few seconds. After a burst, the collector may not run again for minutes. If memory use has grown by
+// a quarter, freeDue also resets freeInterval to its minimum.
 func (m *Watcher) freeDue(used int64, now time.Time) bool {
 	if used > m.usedAfterFree+m.usedAfterFree/4+minFreeable/2 {
 		m.freeInterval = minFreeInterval

@@ -5,8 +5,9 @@ import (
 	"sync"
 )
 
-// A receive window promises memory to a peer, and cannot be taken back. So enlarged windows are reserved in advance: an
-// eighth of the limit for all, and a quarter of that for one client network.
+// A receive window promises memory to a peer, and cannot be taken back. So the memory for enlarged windows is reserved
+// in advance. All windows together may take an eighth of the memory limit, and one client network may take a quarter of
+// that.
 const (
 	windowsShare, networkShare = 8, 4
 	maxWindows                 = 1000 << 20 // a connection window cannot exceed 2 GiB, and a backend connection starts with 1 GiB
@@ -18,8 +19,8 @@ type windows struct {
 	byNetwork map[netip.Addr]int64
 }
 
-// ReserveWindow changes a reservation of a client network from have to want bytes, and returns its new size. That is less
-// than want if the memory has no room for the growth.
+// ReserveWindow resizes a client network's reservation. The parameter "have" is its current size in bytes, and "want"
+// is the desired size. It returns the new size, which is smaller than desired if memory is short.
 func (m *Watcher) ReserveWindow(network netip.Addr, have, want int64) int64 {
 	w, all := &m.windows, min(m.Limit.Load()/windowsShare, maxWindows)
 	w.mu.Lock()

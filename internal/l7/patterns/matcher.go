@@ -8,21 +8,24 @@ import (
 	"unicode/utf8"
 )
 
-// Matcher is a regular expression that decides about ASCII text with one lookup per byte. Package regexp has no
-// deterministic automaton, and takes 0.3 to 1 µs even for a short pattern. It still decides about other text, and about
-// expressions that are large, or have \b or (?m). A Matcher may be used concurrently.
+// Matcher is a regular expression that matches ASCII text with one table lookup per byte, using a deterministic
+// automaton. Package regexp has no such automaton, and takes 0.3 to 1 µs even for a short pattern. Matcher falls back
+// to package regexp for non-ASCII text, and for expressions that are large or contain \b or (?m). A Matcher may be used
+// concurrently.
 type Matcher struct {
 	*regexp.Regexp
 
-	wait      atomic.Int64 // calls before the one that builds the automaton; negative from that one on
+	wait      atomic.Int64 // MatchString calls left until the automaton is built; then negative
 	automaton atomic.Pointer[automaton]
 }
 
-// ranksPerCall is the number of ranks whose automata the same call builds.
+// ranksPerCall converts a rank into a delay: the automaton is built after rank/ranksPerCall calls of MatchString. So a
+// request that tries every expression builds only about this many automata.
 const ranksPerCall = 4
 
-// Compile is regexp.Compile. rank is about the number of expressions before this one, and delays its automaton: most of
-// many routes never get a request, and a request that runs thousands of expressions must not build them all.
+// Compile is like regexp.Compile. rank is roughly the number of expressions that precede this one. The higher the rank,
+// the more calls of MatchString it takes until the automaton is built. This delay matters in a large configuration:
+// most routes never get a request, and a request that tries thousands of expressions must not build all their automata.
 func Compile(expression string, rank int) (*Matcher, error) {
 	re, err := regexp.Compile(expression)
 	if err != nil {
@@ -33,7 +36,7 @@ func Compile(expression string, rank int) (*Matcher, error) {
 	return m, nil
 }
 
-// MatchString has the result of the method of regexp.Regexp. Only the call that builds the automaton allocates.
+// MatchString returns the same result as regexp.Regexp.MatchString. Only the call that builds the automaton allocates.
 func (m *Matcher) MatchString(text string) bool {
 	if m.wait.Load() >= 0 && m.wait.Add(-1) == -1 {
 		m.automaton.Store(newAutomaton(m.String()))
@@ -55,11 +58,11 @@ func (m *Matcher) MatchString(text string) bool {
 type automaton struct {
 	classOf [utf8.RuneSelf]uint8 // bytes that no instruction tells apart have the same class
 	classes int
-	next    []uint8 // by state and class
-	accepts []bool  // by state: a text that ends there matches
+	next    []uint8 // the next state, indexed by state*classes + class
+	accepts []bool  // for each state, whether a text that ends there matches
 }
 
-// The first states. The rest of the text does not matter in the two before start.
+// Every automaton has these states. Once it reaches "failed" or "matched", the rest of the text does not matter.
 const (
 	failed int = iota
 	matched
@@ -79,7 +82,7 @@ type subset [maxInstructions / 64]uint64
 func (s *subset) has(pc uint32) bool { return s[pc/64]>>(pc%64)&1 != 0 }
 func (s *subset) add(pc uint32)      { s[pc/64] |= 1 << (pc % 64) }
 
-// construction has the program of an expression.
+// construction holds the compiled regexp program while its automaton is being built.
 type construction struct {
 	*syntax.Prog
 	steps int
@@ -139,7 +142,8 @@ func newConstruction(expression string) *construction {
 	return &construction{Prog: program}
 }
 
-// classify sets the classes of a, and returns for each one the instructions that read its bytes.
+// classify groups the bytes into classes and stores them in a.classOf. For each class, it returns the instructions that
+// match its bytes.
 func (c *construction) classify(a *automaton) (readers []subset) {
 	classes := map[subset]int{}
 	for b := range a.classOf {
@@ -158,8 +162,8 @@ func (c *construction) classify(a *automaton) (readers []subset) {
 	return readers
 }
 
-// closure follows the instructions that read nothing, at a place of the text. It returns those that wait for a byte, and
-// whether it has reached a match.
+// closure follows all instructions that consume no input. place says which assertions, such as ^ or $, hold at the
+// current position. It returns the instructions that need a byte next, and whether it has reached a match.
 func (c *construction) closure(from subset, place syntax.EmptyOp) (waiting subset, found bool) {
 	var seen subset
 	var visit func(pc uint32)

@@ -17,8 +17,8 @@ type walk struct {
 // maxAlternatives limits the trigrams under which an expression is stored.
 const maxAlternatives = 16
 
-// required returns trigrams of which every match contains at least one. It prefers those
-// that few expressions contain. It returns none if the tree requires none.
+// required returns a set of trigrams such that every match contains at least one of them. It prefers trigrams that few
+// other expressions contain. The result is empty if there is no such set.
 func (w *walk) required(tree *syntax.Regexp) []trigram {
 	run, best := w.run, w.best
 	w.run, w.best = nil, nil
@@ -68,8 +68,8 @@ func (w *walk) anyOf(trees []*syntax.Regexp) []trigram {
 	return all
 }
 
-// literal adds a character. Its bytes are only known if all its cases are ASCII: (?i)k
-// also matches the Kelvin sign.
+// literal adds a character. If case is ignored, the character can be used only if all its case variants are ASCII. For
+// example, (?i)k also matches the Kelvin sign.
 func (w *walk) literal(r rune, anyCase bool) {
 	if r >= utf8.RuneSelf || anyCase && !foldsToASCII(r) {
 		w.run = nil
@@ -94,7 +94,7 @@ func foldsToASCII(r rune) bool {
 	return true
 }
 
-// offer replaces the best trigrams if fewer expressions contain grams.
+// offer makes grams the best trigrams so far, if fewer expressions contain them than contain w.best.
 func (w *walk) offer(grams []trigram) {
 	if len(grams) > 0 && (w.best == nil || w.weight(grams) < w.weight(w.best)) {
 		w.best = grams
@@ -134,8 +134,8 @@ func literalOf(tree *syntax.Regexp) literal {
 	return longest
 }
 
-// isExact reports whether a tree matches a single sequence of bytes. The replacement
-// character also matches invalid UTF-8.
+// isExact reports whether a tree matches a single sequence of bytes. A literal with U+FFFD does not qualify, because
+// that character also matches invalid UTF-8.
 func isExact(tree *syntax.Regexp) bool {
 	if tree.Op != syntax.OpLiteral || tree.Flags&syntax.FoldCase != 0 {
 		return false

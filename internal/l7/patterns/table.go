@@ -31,7 +31,8 @@ func hash(three uint32) trigram {
 // other, which can add candidates but not omit any.
 func fold(c byte) byte { return c | 0x20 }
 
-// newTable returns the table, and in always the expressions without a trigram.
+// newTable builds the table. The second result lists the expressions that require no trigram, and so must always be
+// tried.
 func newTable(trees []*syntax.Regexp) (t *table, always []int32) {
 	var counts [slots]int
 	for _, tree := range trees {

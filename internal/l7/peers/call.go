@@ -74,7 +74,7 @@ type failures struct {
 	first, last time.Duration // loop times
 }
 
-// Failed records that a message with the entries after a cursor has failed at a loop time.
+// Failed records a failed attempt to send the entries that follow cursor. now is the loop time.
 func (d *Delivery) Failed(cursor uint64, now time.Duration) {
 	f := &failures{cursor: cursor, first: now, last: now}
 	if before := d.failures.Load(); before != nil && before.cursor == cursor {
@@ -83,7 +83,7 @@ func (d *Delivery) Failed(cursor uint64, now time.Duration) {
 	d.failures.Store(f)
 }
 
-// IsDown reports whether messages with the entries after a cursor have failed for at least 500 ms.
+// IsDown reports whether attempts to send the entries that follow cursor have been failing for at least 500 ms.
 func (d *Delivery) IsDown(cursor uint64) bool {
 	f := d.failures.Load()
 	return f != nil && f.cursor == cursor && f.last-f.first >= maxFailingTime

@@ -16,8 +16,8 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Channel connects a worker with the other nodes of its cluster. Its methods may be called concurrently, except
-// where they take a thread.
+// Channel connects a worker with the other nodes of its cluster. Its methods may be called concurrently, except for
+// those with a Thread parameter.
 type Channel struct {
 	engine   *engine.Engine
 	handlers map[string]Handler // by method

@@ -74,7 +74,7 @@ func (c *Set) OwnerOf(key []byte) *Node {
 	return nil
 }
 
-// backends returns the other nodes, with the owners before the last changes. c may be nil.
+// backends returns the Backend of every other node, including the former owners in c.Former. c may be nil.
 func (c *Set) backends() (all []*engine.Backend) {
 	if c == nil {
 		return nil
@@ -110,7 +110,8 @@ func (c *Set) keepDeliveries(old *Set) {
 	}
 }
 
-// keepFormerPeers adds the peers of old that are no members any more, for formerPeerTime.
+// keepFormerPeers carries over the peers that have left the cluster since the previous set, and keeps them for
+// formerPeerTime.
 func (c *Set) keepFormerPeers(old *Set, now time.Duration) {
 	if old == nil {
 		return
@@ -138,7 +139,8 @@ func (c *Set) formerNodes(old *Set, now time.Duration) []formerNodes {
 		return nil
 	}
 	former := []formerNodes{{old.Nodes, old.Owners, now}}
-	if len(old.Nodes) <= 1 { // this node joins the others, which have counted without it
+	// This node was alone and is joining the cluster. Until now, the other nodes divided the keys among themselves.
+	if len(old.Nodes) <= 1 {
 		former = append(former, c.others(now))
 	}
 	former = append(former, old.Former...)
@@ -164,7 +166,8 @@ func (n *Node) IsWorthAsking(now time.Duration) bool {
 	return !r.IsAvoided() || r.RetryDue(now)
 }
 
-// NoteAnswer avoids a node that has not answered several times in a row.
+// NoteAnswer records whether the node answered a message. After maxLateAnswers misses in a row, the node is marked
+// unreachable.
 func (n *Node) NoteAnswer(ok bool, now time.Duration) {
 	switch r := n.Reachability(); {
 	case ok:

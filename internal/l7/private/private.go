@@ -16,9 +16,9 @@ var (
 	KeepLength any // func(*l7.Session)
 )
 
-// ErrNeedBody is Filter.ReadBody for one request. If a Request phase returns it, the proxy waits for NeededBody bytes of
-// the body, and runs the phase again.
+// ErrNeedBody has the effect of Filter.ReadBody, but only for the current request. If a Request phase returns it, the
+// proxy waits for NeededBody bytes of the body, and runs the phase again.
 var ErrNeedBody = errors.New("the filter needs the body")
 
-// NeededBody is the ReadBody after ErrNeedBody, unless that of the filter is larger.
+// NeededBody is how many body bytes the proxy waits for after ErrNeedBody, unless the filter's ReadBody is larger.
 const NeededBody = 1 << 20

@@ -29,8 +29,8 @@ func (p *Proxy) ExplainCache(ctx context.Context, q api.CacheQuery) (api.CacheEx
 	return p.cache.Explain(ctx, q)
 }
 
-// LimitsMemory returns the memory for the limits that all workers of a node share. It reuses the existing memory, kept,
-// if this program can use it. Otherwise it creates new memory.
+// LimitsMemory returns the memory for the limits that all workers of a node share. It reuses the existing memory file
+// that is passed in, if this program can use it. Otherwise it creates new memory.
 func LimitsMemory(kept *os.File) (*os.File, error) {
 	if kept != nil && quota.Fits(kept) {
 		return kept, nil
@@ -41,8 +41,8 @@ func LimitsMemory(kept *os.File) (*os.File, error) {
 // CacheLayout is the version of the cache's memory layout. Workers with a different version start with an empty cache.
 const CacheLayout = cachestore.Layout
 
-// CacheMemory returns the memory that the caches of all workers of a node share. It reuses the existing memory, kept,
-// if its size and layout still fit. Otherwise it creates new memory.
+// CacheMemory returns the memory that the caches of all workers of a node share. It reuses the existing memory file
+// that is passed in, if its size and layout still fit. Otherwise it creates new memory.
 func CacheMemory(c *config.Config, kept *os.File) (*os.File, error) {
 	return cache.OpenMemory(c, kept)
 }

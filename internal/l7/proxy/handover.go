@@ -45,7 +45,8 @@ func (p *Proxy) Reclaim(h *Handover, rejected bool) { p.server.Reclaim(h, reject
 // nor writes the sockets. After a success, the group counts as open until Import or Cancel, so that a drain cannot end
 // meanwhile.
 func (p *Proxy) Reserve(h *Handover) error {
-	p.mu.Lock() // the loops must get a configuration before the groups that are bound to it
+	// Lock out Commit, so that a configuration reaches the loops before any group that was bound to it.
+	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.server.Reserve(h)
 }

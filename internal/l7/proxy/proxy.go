@@ -172,8 +172,8 @@ func (p *Proxy) followPeers() {
 }
 
 // Drain stops accepting connections and asks clients to close theirs, so that idle connections and short requests
-// finish before deadline. Connections that are still open at end are closed. The channel from Done is closed when no
-// connection is left. Calling Drain again can only bring end forward.
+// finish before the deadline. The parameter "end" is the hard limit, at which any remaining connections are closed. The
+// channel from Done is closed when no connection is left. Calling Drain again can only make the hard limit earlier.
 func (p *Proxy) Drain(deadline, end time.Time) {
 	p.limiter.Drain()
 	p.server.Drain(deadline, end)

@@ -139,8 +139,8 @@ func (b *Budget) mayGrow(c *charge) bool {
 	return b.limit == 0 || b.total < b.limit/2 || n == nil || n.total < b.limit/smallNetwork
 }
 
-// streamWindow returns the largest window for the streams of a new connection, in bytes. pausedStreams of them take a
-// quarter of the limit at most.
+// streamWindow returns the largest window for the streams of a new connection, in bytes. An enlarged window is sized so
+// that pausedStreams full windows take at most a quarter of the limit.
 func (b *Budget) streamWindow(network netip.Addr) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -38,7 +38,7 @@ type Conn struct {
 	leftovers   []leftover // short responses that may be unsent, oldest first
 }
 
-// start passes the connection to the owner, and its streams from then on.
+// start passes the connection to Options.Accepted. Unless it is refused there, start then begins to accept its streams.
 func (c *Conn) start() {
 	c.socket.options.Accepted(c)
 	if c.user == nil {
@@ -110,7 +110,8 @@ func (c *Conn) cause(err error) error { return c.unread.budget.cause(&c.unread.c
 // further events of streams. Responses that the client has not acknowledged are lost.
 func (c *Conn) Close(code uint64, reason string) {
 	c.closed = true
-	c.socket.leaving.Go(func() { c.raw.CloseWithError(quicgo.ApplicationErrorCode(code), reason) }) // it waits for a goroutine
+	// CloseWithError blocks until a quic-go goroutine has finished, so it must not run on the loop.
+	c.socket.leaving.Go(func() { c.raw.CloseWithError(quicgo.ApplicationErrorCode(code), reason) })
 }
 
 // Refuse ends a connection for which SetUser was not called.
@@ -155,7 +156,7 @@ func (c *Conn) Traffic() (packets, content uint64) {
 	return c.raw.ConnectionStats().PacketsReceived, c.content
 }
 
-// ResetError is the end of a stream that the client caused by RESET_STREAM or STOP_SENDING.
+// ResetError reports that the client ended a stream with RESET_STREAM or STOP_SENDING.
 type ResetError struct{ Code uint64 }
 
 func (e *ResetError) Error() string { return "stream reset by the client" }

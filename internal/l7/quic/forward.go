@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forwarder is a udpConn on a host whose kernel does not read connection IDs. The kernel then
-// selects among the sockets of an address by a hash, whose result changes with the client's port
-// and with the number of sockets. So each socket forwards the packets of the others, its siblings,
-// to their inboxes. Responses leave directly, and no packet is forwarded twice.
+// forwarder is a udpConn for hosts where the kernel does not steer packets by connection ID. The kernel then picks one
+// of an address's sockets by a hash, which changes with the client's port and with the number of sockets. So a packet
+// may reach the wrong socket, which forwards it to the inbox of the right one. The sockets that share an address are
+// called siblings. Responses go directly to the client, and no packet is forwarded twice.
 type forwarder struct {
 	*udpConn
 	options *Options
@@ -79,7 +79,8 @@ func (f *forwarder) forward(p packet) bool {
 	}
 	f.message = p.appendTo(f.message[:0])
 	err := f.send(number)
-	if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) { // a new sibling may have the number
+	// If the sibling has gone, a new one may have taken over its number, so reconnect and try again.
+	if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
 		f.unlink(number)
 		err = f.send(number)
 	}

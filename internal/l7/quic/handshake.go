@@ -19,7 +19,7 @@ const (
 	// Above this number, clients must first prove their address by a Retry (RFC 9000, section 8.1.2),
 	// so that forged packets cause no handshake.
 	busyHandshakes = 512
-	// A busy socket permits this number per client, so that one client cannot lock others out.
+	// A busy socket allows each client this many unfinished handshakes, so that one client cannot lock others out.
 	clientHandshakes = 32
 	maxHandshakes    = 1024
 )
@@ -170,7 +170,8 @@ func (s *Socket) runHandshake(c *Conn) {
 		} else {
 			c.start()
 		}
-		s.endHandshake(h, ResultOK) // last, so that the owner always counts a handshake or a connection
+		// Do this last, so that the client is counted at every moment, as either a handshake or a connection.
+		s.endHandshake(h, ResultOK)
 	})
 }
 

@@ -6,7 +6,7 @@ import (
 )
 
 // quic-go sends strictly by priority, so an endless download would starve all less urgent streams. This file promotes
-// such streams for a moment. The numbers are those of HTTP/2.
+// such streams for a moment. The limits are the same as in package h2.
 const (
 	promotedBytes = 16 << 10           // bytes that a stream may send while promoted
 	maxOvertaken  = 16 * promotedBytes // bytes that other streams may send before the longest waiting stream is promoted
@@ -64,7 +64,7 @@ func (s *Stream) outranked() bool {
 	})
 }
 
-// countSent runs on a goroutine of quic-go, which has put n bytes of runWrite into a packet.
+// countSent is called on a quic-go goroutine whenever quic-go puts n bytes of runWrite's data into a packet.
 func (s *Stream) countSent(n int) int {
 	s.sent.Add(int64(n))
 	if s.promoted.Load() > 0 && s.promoted.Add(-int32(n)) <= 0 {
@@ -110,7 +110,7 @@ func (c *Conn) overtake(n int) {
 	}
 }
 
-// protectEnd keeps what is left of a closing stream from starving.
+// protectEnd makes sure that more urgent streams cannot hold back a closing stream's last bytes and FIN forever.
 func (c *Conn) protectEnd(s *Stream) {
 	switch {
 	case !c.prioritized:

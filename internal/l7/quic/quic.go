@@ -180,9 +180,9 @@ func (s *Socket) config() *quicgo.Config {
 	}
 }
 
-// resetKey returns the key of stateless resets. Only the sockets of one address share it: else a
-// packet to another address would reveal the token that ends a connection (RFC 9000, section 21.11).
-// A wildcard such as :443 means different addresses on each node, so its key depends on the node.
+// resetKey returns the key for stateless resets. Only sockets with the same address share a key. Otherwise, sending a
+// packet to another address would reveal the token that ends a connection (RFC 9000, section 21.11). A wildcard such as
+// :443 means different addresses on each node, so its key depends on the node.
 func (o *Options) resetKey(local netip.AddrPort) []byte {
 	purpose := "resets at " + local.String()
 	if local.Addr().IsUnspecified() {
@@ -231,7 +231,8 @@ func (s *Socket) Close() {
 	s.closing.Do(func() {
 		go func() {
 			s.leaving.Wait()
-			s.packets.Close() // first, because no deadline ends the read of a forwarder
+			// Close the socket before the transport, because a deadline cannot interrupt a forwarder's read.
+			s.packets.Close()
 			s.transport.Close()
 		}()
 	})

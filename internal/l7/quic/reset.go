@@ -40,7 +40,7 @@ func (c *udpConn) resetIfShort(p packet) {
 	rand.Read(reset)
 	reset[0] = 0x40 | reset[0]&0x3f
 	copy(reset[len(reset)-resetTokenSize:], deriveKey(r.key, string(id)))
-	_ = c.send(reset, replySource(p.control), to) // the next packet causes another one
+	_ = c.send(reset, replySource(p.control), to) // if this fails, the client's next packet triggers another reset
 }
 
 // replySource returns the control message that makes a reply leave from the address to which a packet was sent. It

@@ -238,8 +238,8 @@ func (s *Stream) Write(p []byte) {
 // Unflushed returns the end of the output that quic-go does not have yet. The caller may change its bytes.
 func (s *Stream) Unflushed() []byte { return s.output }
 
-// A write of runWrite wakes several goroutines, so streams to fast clients write more at once.
-// Slow clients hold less memory.
+// Each runWrite wakes several goroutines, so streams to fast clients write more at once. Streams to slow clients write
+// less, so that they tie up less memory.
 const (
 	slowRoom  = 63 << 10 // 1 KiB less than a buffer of the loop, for frame headers; likewise fastRoom
 	fastRoom  = 255 << 10
@@ -292,7 +292,7 @@ func (s *Stream) recycleOutput() {
 
 // runWrite writes p, which may take long.
 func (s *Stream) runWrite(p []byte) {
-	_, _ = s.send.WriteWithLimit(p, s.countSent) // after an error, the watch calls stopped
+	_, _ = s.send.WriteWithLimit(p, s.countSent) // errors reach the user through Stream.stopped
 	s.conn.post(func() { s.wrote(p) })
 }
 

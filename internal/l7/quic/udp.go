@@ -78,8 +78,9 @@ func (c *udpConn) ReadBatch(messages []ipv4.Message, _ int) (int, error) {
 	return 1, nil
 }
 
-// misrouted reports whether the last packet of read belongs to another socket. GRO joins the packets
-// from one port, which may have several connections, and the first ID selects the socket for all.
+// misrouted reports whether p, the packet just read, belongs to another socket. That can happen because GRO merges
+// packets from the same source port, even if they belong to different connections. The first packet's connection ID
+// then selects the socket for all of them.
 func (c *udpConn) misrouted(p packet) bool {
 	id, long := destinationID(p.data)
 	return !bytes.Equal(id, c.batch.firstID) && c.accepts != nil && !c.accepts(id, long)

@@ -12,8 +12,9 @@ import (
 	"github.com/quic-go/quic-go/qlogwriter"
 )
 
-// unread computes the memory that the input of a connection takes, and charges it to a Budget. Windows
-// count bytes, but memory depends on the frames, which only the trace of a connection reports.
+// unread tracks how much memory a connection's unread input takes, and charges it to a Budget. Flow-control windows
+// count only bytes, but the memory use also depends on how many frames carried them. quic-go reports frames only
+// through the connection's qlog trace, so unread acts as that trace.
 type unread struct {
 	budget *Budget
 	charge charge
@@ -49,7 +50,7 @@ const (
 	frameCost   = 96
 	packetCost  = 1664
 	chargeStep  = 64 << 10 // smaller changes do not reach the budget, so most requests take no common lock
-	minLeftover = 4 << 10  // less is not charged after the end of a stream
+	minLeftover = 4 << 10  // a finished stream stays charged only if it holds at least this much
 
 	unreadBlock = 16 << 10
 )
@@ -59,7 +60,8 @@ func (u *unread) AddProducer() qlogwriter.Recorder { return u }
 
 // RecordEvent implements qlogwriter.Recorder.
 func (u *unread) RecordEvent(e qlogwriter.Event) {
-	// Each sent packet causes up to three other events. An assertion would clear and copy 184 bytes for each.
+	// Most events are irrelevant here; each sent packet causes up to three. A type switch skips them cheaply, whereas a
+	// type assertion would clear and copy 184 bytes for each.
 	switch e := e.(type) {
 	case qlog.MetricsUpdated:
 		u.inFlight.Store(int64(e.BytesInFlight))
@@ -90,7 +92,7 @@ func (u *unread) received(id quicgo.StreamID, end, length int64) {
 	if length < smallFrame {
 		cost = length + frameCost
 	}
-	// The bound applies to a frame that violates flow control.
+	// Cap the index, so that a frame far beyond the flow-control window cannot make s.blocks huge.
 	i := int(min((end-1)/unreadBlock-s.read/unreadBlock, 2*maxStreamWindow/unreadBlock))
 	for len(s.blocks) <= i {
 		s.blocks = append(s.blocks, unreadFrames{})
@@ -144,8 +146,9 @@ func (u *unread) consumed(id quicgo.StreamID, n int) {
 	u.change(s.cost() - before)
 }
 
-// finished ends the count of a stream that gets no more frames. Its frames stay in memory as long as
-// the stream of quic-go, which may wait for the client. So they stay charged until then.
+// finished stops tracking a stream that will get no more frames. Its unread frames stay in memory for as long as
+// quic-go's stream does, and that may still be waiting for the client. So they stay charged until that stream is
+// garbage collected.
 func (u *unread) finished(r receiver) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -182,7 +185,7 @@ func (u *unread) end() {
 	u.budget.attach(&u.charge, netip.Addr{}, nil)
 }
 
-// attach lets the budget end the connection, as one of a network.
+// attach charges the connection to its client's network, and allows the budget to close it.
 func (u *unread) attach(raw *quicgo.Conn, network netip.Addr) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -8,8 +8,9 @@ type counter struct {
 	_          [48]byte
 }
 
-// Counter returns a number that all processes share, such as the turn of a balancer. It begins at 0, and keeps its entry
-// as long as the memory exists. Counter returns nil if no entry is free, which is rare below 10 000 keys.
+// Counter returns a number that all processes share, such as a balancer's round-robin position. It begins at 0, and
+// keeps its entry as long as the memory exists. Counter returns nil if no entry is free, which is rare below 10 000
+// keys.
 func (t *Table) Counter(key uint64) *atomic.Uint64 {
 	for i := range uint64(ways) {
 		if c := &t.counters[(key+i)%counterCount]; c.key.CompareAndSwap(0, key|1) || c.key.Load() == key|1 {

@@ -19,8 +19,8 @@ type Counts struct {
 	name          siphash.Key // digest of the name
 }
 
-// Counts returns the counts for a name, whose keys are the same in all processes. While clusterSecret returns a
-// secret, they are the same on all nodes that have it. clusterSecret may be nil.
+// Counts returns the Counts for a name. They derive the same keys in all of the node's processes. While clusterSecret
+// returns a secret, the keys are also the same on all nodes that share that secret. clusterSecret may be nil.
 func (t *Table) Counts(name string, clusterSecret func() *[32]byte) *Counts {
 	secret, digest := t.Seed(), sha256.Sum256([]byte(name))
 	base := siphash.NewKey([16]byte(secret[:]))
@@ -71,7 +71,7 @@ func Private() (*Table, error) {
 	return Open(f)
 }
 
-// maxLoopDelay is how old the time of an event loop usually is at most.
+// maxLoopDelay is the most that an event loop's cached time normally lags behind the clock.
 const maxLoopDelay = 10 * time.Millisecond
 
 // Reserve is like Take, for callers that pass an event loop's cached time. Another loop may already have counted a

@@ -24,7 +24,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The parts of the memory. Only pages that are used take memory. A change needs a new layout.
+// These constants define the layout of the shared memory. Pages are allocated only once they are used. After any change
+// here, give the constant "layout" a new value.
 const (
 	layout = 0x6c62_7175_6f74_0003
 
@@ -88,7 +89,7 @@ func Create() (*os.File, error) {
 	return f, nil
 }
 
-// Fits reports whether Open accepts a memory.
+// Fits reports whether Open would accept the shared memory file f.
 func Fits(f *os.File) bool {
 	var have [8]byte
 	info, err := f.Stat()
@@ -100,7 +101,8 @@ func Fits(f *os.File) bool {
 	return err == nil && (found == 0 || found == layout)
 }
 
-// Open maps a memory from Create. It opens f again, because locks belong to an open file.
+// Open maps a shared memory file made by Create. It reopens f to get its own locks, because locks belong to an open
+// file description.
 func Open(f *os.File) (*Table, error) {
 	own, err := os.OpenFile("/proc/self/fd/"+strconv.Itoa(int(f.Fd())), os.O_RDWR, 0)
 	if err != nil {
@@ -255,8 +257,8 @@ func (t *Table) ownOf(process int) []atomic.Uint32 {
 // that clients cannot select keys that share an entry.
 func (t *Table) Seed() [16]byte { return t.header.seed }
 
-// untouched returns how many of the first counts lie in pages that were never written. Most processes use none,
-// and reading them all would allocate them, which takes 5 ms.
+// untouched returns how many leading elements of counts lie in pages that were never written, so that the caller can
+// skip them. Most processes never write any. Reading all those pages would allocate them, which takes 5 ms.
 func (t *Table) untouched(counts []atomic.Uint32) int {
 	start := int64(uintptr(unsafe.Pointer(&counts[0])) - uintptr(unsafe.Pointer(t.header)))
 	data, err := t.file.Seek(start, unix.SEEK_DATA)
@@ -274,7 +276,7 @@ func (t *Table) untouched(counts []atomic.Uint32) int {
 func (t *Table) Close() {
 	if t.own != nil {
 		t.bury(t.process)
-		t.unlock(t.process) // the mapping would keep the lock
+		t.unlock(t.process) // closing is not enough, because the mapping keeps the file open and locked
 	}
 	t.file.Close()
 }

@@ -15,10 +15,9 @@ type rate struct {
 // Take counts a request and returns 0, or returns how long the client has to wait. interval is the
 // time between requests at the average rate. Requests may arrive earlier than that by tolerance.
 //
-// This is the generic cell rate algorithm (ITU-T I.371): a token bucket whose state is a single time.
-// Each key can have 8 entries. If they are full, a new key replaces the one with the fewest recent
-// requests, which then starts again. So too many keys make the limit less strict, and cannot exhaust
-// the memory.
+// This is the generic cell rate algorithm (ITU-T I.371): a token bucket whose state is a single time. A key can be
+// stored in any of 8 entries. If all 8 are taken, a new key evicts the key with the fewest recent requests, whose count
+// is lost. So too many keys make the limit less strict, but cannot exhaust the memory.
 func (t *Table) Take(key uint64, at time.Time, interval, tolerance time.Duration) (wait time.Duration) {
 	return max(0, t.take(key, at, interval, tolerance))
 }
@@ -50,7 +49,8 @@ func (t *Table) Reaches(key uint64, at time.Time, window time.Duration, n int) b
 	for {
 		state := r.arrival.Load()
 		next := state + 1
-		if state&^countMask <= now+int64(maxLoopDelay) { // a new entry has the time of some loop
+		// Allow for maxLoopDelay, because a new entry may carry another loop's slightly later time.
+		if state&^countMask <= now+int64(maxLoopDelay) {
 			next = (now+int64(window))&^countMask + 1
 		}
 		reached := next&countMask >= int64(n)

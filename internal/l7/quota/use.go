@@ -24,7 +24,9 @@ func (t *Table) Acquire(key uint64, limit int) (use Use, ok bool) {
 		if i < 0 {
 			return 0, true
 		}
-		t.own[i].Add(1) // first, so that the use of a killed process never stays
+		// Record the use for this process first. If the process is killed in between, the shared count then cannot keep
+		// a use that nobody will release.
+		t.own[i].Add(1)
 		entry := t.uses[i].Load()
 		count := entry & countMask
 		switch {
@@ -105,9 +107,9 @@ func (t *Table) useOf(key uint64) int {
 	return free
 }
 
-// isOnly reports whether no other entry than i has the same key. Two processes may take different
-// entries for a new key if another key leaves one of them at that moment. The process that notices
-// it gives its entry up.
+// isOnly reports whether entry i is the only entry for the key. Two processes can pick different entries for the same
+// new key, if another key frees an entry at just that moment. The process that notices the duplicate gives up its
+// entry.
 func (t *Table) isOnly(key uint64, i int) bool {
 	first := firstUse(key)
 	for at := first; at < first+ways; at++ {

@@ -9,7 +9,7 @@ const (
 	visitMinutes = 5
 )
 
-// visitOf returns the entries that a key can have, and its value at a Unix time.
+// visitOf returns the entries in which a key may be stored, and the value that represents its visit at a Unix time.
 func (t *Table) visitOf(key uint64, unix int64) (entries []atomic.Uint32, visit uint32) {
 	first := key % (visitCount / ways) * ways
 	return t.visits[first : first+ways], uint32(key>>32)&^minuteMask | 1<<31 | uint32(unix/60)&minuteMask

@@ -13,7 +13,7 @@ import (
 	"github.com/cirque-lb/lb/l7"
 )
 
-// Condition is the compiled form of a filter's when and unless settings. It never changes.
+// Condition is the compiled form of a filter's "when" and "unless" settings. It never changes.
 type Condition struct {
 	when, unless []listenerMatcher
 	role         config.Role // the filter's role

@@ -5,6 +5,6 @@
 //	table, err := route.NewTable(rules) // rules come from NewRule, once per configuration
 //	rule, err := table.Select(session, host, normalize, &named)
 //
-// Rule.Mismatch gives `lbctl explain` the reason why a route does not match. A Condition applies the same
-// rules to the when and unless of a filter.
+// Rule.Mismatch gives `lbctl explain` the reason why a route does not match. A Condition applies the same rules to a
+// filter's "when" and "unless" settings.
 package route

@@ -136,7 +136,9 @@ func (x *Table) withValueReadings(route *Rule, k *lookup) *Rule {
 	return route
 }
 
-// stricterOf returns whichever of the two routes covers the other, or nil if neither does.
+// stricterOf returns r if r covers the other route. It returns the other route if that one covers r and both name the
+// same, non-empty pool, so that switching routes never changes the request's pool. In all remaining cases, including a
+// nil argument, it returns nil.
 func (r *Rule) stricterOf(other *Rule) *Rule {
 	switch {
 	case other == r || other != nil && r.covers(other):

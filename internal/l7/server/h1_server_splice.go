@@ -7,7 +7,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/loop"
 )
 
-// SpliceTarget implements loop.Splicer, as does Spliced.
+// SpliceTarget implements package loop's splicer interface, as does Spliced.
 func (s *ServerH1) SpliceTarget() (loop.Transport, int64) {
 	if s.pipeline != nil || s.state != serverBody && s.state != serverTunnel {
 		return nil, 0

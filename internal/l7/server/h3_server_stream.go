@@ -334,8 +334,8 @@ func (st *streamH3) reset(code h3.ErrCode) {
 }
 
 // check ends the stream if the client does not complete the head, reads too slowly, or is silent while the stream
-// lingers. A stream that waits behind more urgent streams must not look slow, so it is treated as if it had sent share
-// bytes.
+// lingers. A stream that waits behind more urgent streams must not look slow, so it is credited with its share of the
+// bytes that the connection has sent, which the caller passes in.
 func (st *streamH3) check(now time.Duration, share int64) {
 	sent := st.stream.Sent() - st.lastSent
 	st.lastSent += sent

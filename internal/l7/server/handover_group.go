@@ -33,7 +33,7 @@ type group struct {
 	links    []link
 	needs    handover.Formats
 	bytes    int   // estimated size of the state
-	shares   []int // each client's share of the bytes field, including the client's exchanges
+	shares   []int // how much of group.bytes each client and its exchanges account for
 
 	obstacle handover.Obstacle // why the group cannot move, as seen from its first client
 	culprits []culprit

@@ -98,8 +98,8 @@ func (d *listenerChanges) changeFor(conn ClientConn) (change listenerChange, ok 
 	return change, true
 }
 
-// ownerOfClient returns the listener that a client of the listener old would reach now, or nil. Clients of the same
-// wildcard listener can get different results.
+// ownerOfClient returns the listener that this client would reach if it connected now, or nil. old is its previous
+// listener. Clients of the same wildcard listener can get different results.
 func (d *listenerChanges) ownerOfClient(conn ClientConn, old *engine.Listener) *engine.Listener {
 	c := conn.clientInfo()
 	if old.Config.ProxyProtocol != nil { // the header has replaced the local address

@@ -35,7 +35,7 @@ func (t *Thread) readProxyHeader(fd int, c *Client, l *engine.Listener) {
 	t.Loop.Set(&p.timer, t.Server.Timeouts.Handshake, p)
 }
 
-// Watched implements loop.Watcher.
+// Watched implements package loop's watcher interface.
 func (p *proxyHeaderConn) Watched() {
 	peeked := p.thread.Loop.Input()[:1<<10]
 	n, _, err := unix.Recvfrom(p.conn.FD(), peeked, unix.MSG_PEEK)
@@ -92,7 +92,8 @@ func (p *proxyHeaderConn) unregister() {
 // Expired implements loop.Expirer: the header takes too long.
 func (p *proxyHeaderConn) Expired(*loop.Timer) { p.reject(lb.ClientTimeout) }
 
-func (p *proxyHeaderConn) Drain() {} // the first response closes the connection
+// Drain does nothing. During a drain, the connection will close after its first response anyway.
+func (p *proxyHeaderConn) Drain() {}
 
 func (p *proxyHeaderConn) clientAddr() netip.AddrPort { return p.client.peer() }
 

@@ -185,7 +185,7 @@ func (e *tcpEnd) Received(b []byte) {
 	e.forwarded(len(b))
 }
 
-// SpliceTarget implements loop.Splicer, as does Spliced.
+// SpliceTarget implements package loop's splicer interface, as does Spliced.
 func (e *tcpEnd) SpliceTarget() (loop.Transport, int64) { return e.peer.transport, math.MaxInt64 }
 
 func (e *tcpEnd) Spliced(n int) { e.forwarded(n) }
@@ -222,7 +222,7 @@ func (e *tcpEnd) Ended(err error) {
 		p.upstream.backendClosed()
 	}
 	switch {
-	case p.finished: // while the last bytes were written
+	case p.finished: // the relay was already over, and was only writing its last bytes
 		e.transport.Close()
 	case err == tlsconn.ErrTruncated && e.peer.readClosed:
 		// A missing close_notify is not an error here, because many programs omit it once their peer has sent one. But

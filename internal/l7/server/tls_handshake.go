@@ -22,7 +22,8 @@ type HandshakeConn struct {
 	timer     loop.Timer
 	listIndex int // position in Thread.Clients
 	closed    bool
-	hasRoutes bool // otherwise a pool receives the decrypted stream
+	// hasRoutes is set if the listener serves HTTP. Otherwise the decrypted stream is relayed to a pool.
+	hasRoutes bool
 }
 
 // serveTLS starts the handshake with a client. Afterwards it serves HTTP/1 or HTTP/2, whichever was negotiated, or
@@ -59,7 +60,7 @@ func (s *HandshakeConn) handshakeDone(err error) {
 		s.thread.Tally.Event("lbd_tls_fallbacks_total", "peer", "client", "reason", why)
 	}
 	switch protocol := s.client.security.ALPN; {
-	case protocol == certs.ACMETLS: // the CA has seen the certificate
+	case protocol == certs.ACMETLS: // an ACME challenge, which needs only the handshake
 		s.Transport.Finish()
 		s.client.closed()
 	case !s.hasRoutes:
@@ -111,7 +112,8 @@ func (s *HandshakeConn) Expired(*loop.Timer) {
 
 var errSlowHandshake = errors.New("the client did not complete the handshake in time")
 
-func (s *HandshakeConn) Drain() {} // the first response closes the connection
+// Drain does nothing. During a drain, the connection will close after its first response anyway.
+func (s *HandshakeConn) Drain() {}
 
 func (s *HandshakeConn) clientAddr() netip.AddrPort { return s.client.peer() }
 

@@ -67,7 +67,9 @@ type clientHello struct {
 // connection begins a TLS handshake, if the listener has certificates. That includes a connection with a malformed
 // ClientHello, so that crypto/tls can report what is wrong.
 func (t *Thread) serveHello(fd int, c *Client, l *engine.Listener, h clientHello) {
-	v, undecided := t.Engine.View.Load(), l.Config.Protocol.HasRoutes() // see serve
+	// If the listener has routes, Thread.serve has not run the Connect filters yet, because only the ClientHello shows
+	// whether the connection will carry requests.
+	v, undecided := t.Engine.View.Load(), l.Config.Protocol.HasRoutes()
 	if current := v.Listeners[c.Listener]; current != nil {
 		l = current
 	}

@@ -181,7 +181,7 @@ func (s *Session) pathFor(into placeholder.Destination) string {
 	case into == placeholder.Key:
 		return l7.CanonicalPath(path)
 	case into.IsPath():
-		path, _ = l7.Resolve(path) // finish rejects the other dot segments
+		path, _ = l7.Resolve(path) // the function finish rejects any remaining dot segments
 	}
 	return path
 }

@@ -29,7 +29,7 @@ type Session struct {
 	text    []byte // holds the results of Expand
 	encoded []byte // holds certificates for Expand
 	match   pathMatch
-	copies  []string // the blocks into which keep has copied strings
+	copies  []string // the memory blocks that the function keep has copied strings into
 }
 
 // Route adds the configuration to an l7.Route.

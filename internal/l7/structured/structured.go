@@ -34,13 +34,12 @@ const (
 	InnerList // has neither number nor text
 )
 
-// parser is the rest of a structured field that is being parsed. Its methods
-// report false at the first error; the field is then invalid as a whole (RFC 9651
-// section 4.2).
+// parser holds the unparsed remainder of a structured field. Its methods report false at the first error; the field is
+// then invalid as a whole (RFC 9651 section 4.2).
 type parser struct{ rest string }
 
-// ParseDictionary calls member for each member in order, which includes those that a
-// later one of the same key replaces. Parameters are checked and ignored.
+// ParseDictionary passes each dictionary member to the callback, in order. If a key is repeated, the callback sees
+// every occurrence, although the last one should win. Parameters are checked and then ignored.
 func ParseDictionary(text string, member func(key string, v Value)) bool {
 	p := parser{strings.Trim(text, " ")}
 	for p.rest != "" {
@@ -65,7 +64,7 @@ func ParseDictionary(text string, member func(key string, v Value)) bool {
 	return true
 }
 
-// ParseList calls member for each member in order.
+// ParseList passes each list member to the callback, in order.
 func ParseList(text string, member func(v Value)) bool {
 	p := parser{strings.Trim(text, " ")}
 	for p.rest != "" {
@@ -81,8 +80,7 @@ func ParseList(text string, member func(v Value)) bool {
 	return true
 }
 
-// comma consumes the separator of two members. It fails if there is none, and at a
-// comma without a member behind it.
+// comma consumes the separator between two members. It fails if the comma is missing, or if no member follows it.
 func (p *parser) comma() bool {
 	p.rest = strings.TrimLeft(p.rest, " \t")
 	if p.rest == "" {
@@ -187,8 +185,8 @@ func (p *parser) bareItem() (Value, bool) {
 	return Value{}, false
 }
 
-// numeral reads an integer of up to 15 digits, or a decimal of up to 12 digits before
-// the point and 3 behind it (RFC 9651 section 4.2.4).
+// numeral reads an integer of up to 15 digits, or a decimal of up to 12 digits before the point and 3 after it (RFC
+// 9651 section 4.2.4).
 func (p *parser) numeral() (Value, bool) {
 	negative := p.skip('-')
 	n, digits := int64(0), 0

@@ -103,7 +103,7 @@ type buffer struct {
 	dropped      atomic.Uint64
 	cachedSecond int64 // the Unix second that cachedTime shows; only the owning thread uses these two
 	cachedTime   [20]byte
-	masked       []byte // memory for the texts of one line without their secrets
+	masked       []byte // scratch buffer for the redacted texts of one line
 	_            [64]byte
 }
 

@@ -31,7 +31,7 @@ type values struct {
 // Observe adds v to the histogram of a filter, and reports whether name and value are within the bounds. It may be
 // called off the loop.
 func (t *Tally) Observe(name string, v float64) bool {
-	if !(math.Abs(v) <= maxValue) { // also NaN
+	if !(math.Abs(v) <= maxValue) { // the negation also rejects NaN
 		return false
 	}
 	t.mu.Lock()
@@ -79,7 +79,7 @@ func valueSamples(tallies []*Tally) (out []stats.Sample) {
 	return out
 }
 
-// Gauges are the present values of filters, by name.
+// Gauges holds the current values of the filters' gauges, by name.
 type Gauges map[string]float64
 
 // Add adds v to a gauge, and reports whether name and value are within the bounds.

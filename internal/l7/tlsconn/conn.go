@@ -25,7 +25,7 @@ type Conn struct {
 	raw         *loop.Conn
 	loop        *loop.Loop
 	user        loop.User
-	idleUser    idleUser  // user, if it implements idleUser
+	idleUser    idleUser  // the same as Conn.user if that implements idleUser, else nil
 	conn        *tls.Conn // nil, like Wire, once the record layer no longer needs it
 	Wire        *Wire
 	onHandshake func(err error) // called on the loop after the handshake

@@ -19,10 +19,11 @@ const (
 	UnprovenKeys  Fallback = "keys"          // a secret is missing, or does not fit the records of the handshake
 )
 
-// Capture observes one handshake of crypto/tls, to continue its connection. The zero value is ready to use.
+// Capture observes one crypto/tls handshake, and collects what a Layer needs to take over the connection. The zero
+// value is ready to use.
 //
-// The connection uses the result of Server or Client as its configuration. Its net.Conn calls Received and Sent.
-// After the handshake, call Take.
+// Create the tls.Conn with the configuration that Server or Client returns. The underlying net.Conn must report all
+// traffic by calling Received and Sent. After the handshake, call Take.
 type Capture struct {
 	client bool
 
@@ -36,8 +37,8 @@ type Capture struct {
 	peerHello []byte // the beginning of the peer's first message
 }
 
-// Server returns a copy of config for this connection. Session tickets are encrypted with the keys in the tickets
-// configuration, unless config wraps sessions itself.
+// Server returns a copy of config for this connection. Session tickets are encrypted with the ticket keys of the second
+// argument, unless config wraps sessions itself.
 func (c *Capture) Server(config, tickets *tls.Config) *tls.Config {
 	wrap, unwrap := config.WrapSession, config.UnwrapSession
 	if wrap == nil {
@@ -52,7 +53,9 @@ func (c *Capture) Server(config, tickets *tls.Config) *tls.Config {
 	config.UnwrapSession = func(ticket []byte, state tls.ConnectionState) (*tls.SessionState, error) {
 		s, err := unwrap(ticket, state)
 		if s != nil && state.Version == tls.VersionTLS12 && !c.loadMaster(s) {
-			return nil, nil // after one full handshake, the client has a ticket with the secret
+			// The ticket lacks the copy of the master secret. Force a full handshake, which gives the client a ticket
+			// that has it.
+			return nil, nil
 		}
 		return s, err
 	}
@@ -79,7 +82,8 @@ func (k *keyLog) Write(line []byte) (int, error) {
 	var secret *[]byte
 	switch string(label) {
 	case "CLIENT_TRAFFIC_SECRET_0":
-		secret, k.master = &k.clientSecret, nil // a client may have offered a session of TLS 1.2
+		// This is TLS 1.3, so drop the master secret of any TLS 1.2 session that the client offered.
+		secret, k.master = &k.clientSecret, nil
 	case "SERVER_TRAFFIC_SECRET_0":
 		secret = &k.serverSecret
 	case "CLIENT_RANDOM":
@@ -91,8 +95,9 @@ func (k *keyLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// crypto/tls logs no secret when it resumes TLS 1.2, so sessions carry a copy of the master secret behind this prefix.
-// They contain the secret anyway.
+// masterPrefix marks the copy of the master secret that is stored with each TLS 1.2 session. The copy is needed because
+// crypto/tls writes nothing to the key log when it resumes such a session. It reveals nothing new, since the session
+// already contains the secret.
 const masterPrefix = "cirque master 1:"
 
 func (c *Capture) storeMaster(s *tls.SessionState) {
@@ -111,7 +116,7 @@ func (c *Capture) loadMaster(s *tls.SessionState) bool {
 	return false
 }
 
-// sessionCache is the view of one connection on the cache of a client.
+// sessionCache wraps a client's shared session cache for one connection.
 type sessionCache struct {
 	shared  tls.ClientSessionCache
 	capture *Capture
@@ -153,10 +158,10 @@ func (c *Capture) Received(p []byte) int {
 // Sent notes what crypto/tls has written, whether or not it has left yet.
 func (c *Capture) Sent(p []byte) { c.sent = append(c.sent, p...) }
 
-// The random of a ClientHello or ServerHello follows the header and the version.
+// These offsets locate the Random field of a ClientHello or ServerHello, which follows the header and the version.
 const randomStart, randomEnd = messageHeaderSize + 2, messageHeaderSize + 2 + 32
 
-// appendHello collects the first message of a side up to the end of its random.
+// appendHello collects the beginning of a ClientHello or ServerHello, up to the end of its Random field.
 func appendHello(hello, record []byte) []byte {
 	if record[0] != typeHandshake {
 		return hello
@@ -184,7 +189,8 @@ func (c *Capture) Take(version, cipherSuite uint16) (*Layer, Fallback) {
 		return nil, UnprovenKeys
 	}
 	l := &Layer{suite: s, client: c.client}
-	// The sequence numbers are counted, not assumed: a server of TLS 1.3 has sent any number of tickets.
+	// Find the sequence numbers by decrypting the captured records. They cannot be assumed, because a TLS 1.3 server
+	// may already have sent any number of tickets. Layer.replay uses l.in, so the output key goes there first.
 	copy(l.in.secret[:], out)
 	sentFinished := l.replay(c.sent)
 	l.out, l.in = l.in, direction{}
@@ -192,7 +198,8 @@ func (c *Capture) Take(version, cipherSuite uint16) (*Layer, Fallback) {
 	receivedFinished := l.replay(c.last)
 	proven := sentFinished && receivedFinished && l.out.sequence == 1 && l.in.sequence == 1
 	if s.tls13 {
-		proven = l.in.sequence == 0 // the peer's Finished has a handshake key
+		// The peer's Finished was encrypted with a handshake key, so the traffic key must still be unused.
+		proven = l.in.sequence == 0
 	}
 	if !proven {
 		return nil, UnprovenKeys
@@ -226,8 +233,8 @@ func (c *Capture) secrets(s *suite) (client, server []byte) {
 	return s.expandMaster(c.master, c.peerHello[randomStart:], hello[randomStart:])
 }
 
-// replay advances the input past those records of p that its key has sealed. It reports whether the last of them is a
-// Finished of TLS 1.2.
+// replay tries to decrypt each record in p with the input key. Each success advances the sequence number. It reports
+// whether the last record that it decrypted is a TLS 1.2 Finished message.
 func (l *Layer) replay(p []byte) (finished bool) {
 	const finishedSize = messageHeaderSize + 12
 	buffer := make([]byte, 0, len(p))

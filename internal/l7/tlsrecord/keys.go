@@ -83,7 +83,7 @@ type direction struct {
 	secret   [sha512.Size384]byte // TLS 1.3: the traffic secret; TLS 1.2: the key, then the IV
 	sequence uint64               // sequence number of the next record
 
-	// Derived from secret by cipher.
+	// The cipher method derives these fields from the secret.
 	aead cipher.AEAD
 	iv   [nonceSize]byte
 }
@@ -107,8 +107,8 @@ func (d *direction) cipher(s *suite) cipher.AEAD {
 	return d.aead
 }
 
-// nonce computes the nonce of the next record, after a call of cipher. The IV of GCM in TLS 1.2 ends with 8 zeros, so its
-// explicit nonce is the sequence number.
+// nonce computes the next record's nonce. The cipher method must have been called first. For GCM in TLS 1.2, the IV
+// ends with 8 zero bytes, so the explicit part of the nonce equals the sequence number.
 func (d *direction) nonce(nonce *[nonceSize]byte) {
 	*nonce = d.iv
 	binary.BigEndian.PutUint64(nonce[4:], binary.BigEndian.Uint64(d.iv[4:])^d.sequence)
@@ -121,7 +121,8 @@ func (d *direction) update(s *suite) {
 	copy(d.secret[:], next)
 }
 
-// Shrink drops the key schedules, 1.5 KiB with AES. The next record builds its own again, in a few microseconds.
+// Shrink frees the key schedules, which take 1.5 KiB with AES. Each is rebuilt in a few microseconds when a record next
+// needs it.
 func (l *Layer) Shrink() { l.in.aead, l.out.aead = nil, nil }
 
 // expandLabel is HKDF-Expand-Label with an empty context (RFC 8446, section 7.1).
@@ -148,7 +149,8 @@ func (s *suite) expandMaster(master, clientRandom, serverRandom []byte) (client,
 	return slices.Concat(keys[:s.keySize], ivs[:ivSize]), slices.Concat(keys[s.keySize:], ivs[ivSize:2*ivSize])
 }
 
-// must is for functions that fail only for a wrong length, which suites rules out, or in FIPS mode, where no Layer exists.
+// must panics on an error. It wraps crypto calls that fail only for a wrong length or in FIPS mode. Neither can happen:
+// the lengths come from the suites table, and no Layer is created in FIPS mode.
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic("record: " + err.Error())

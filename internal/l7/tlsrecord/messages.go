@@ -10,8 +10,8 @@ const (
 	maxTicketSize     = 64 << 10 // as in crypto/tls
 )
 
-// readMessages handles the content of a handshake record. It follows a KeyUpdate, and skips the session tickets that a
-// client receives. Records may divide a message anywhere.
+// readMessages handles the content of a handshake record. It applies KeyUpdate messages, and skips the session tickets
+// that a client receives. A message may be split across records at any byte.
 func (l *Layer) readMessages(p []byte) error {
 	switch {
 	case len(p) == 0, !l.suite.tls13 && !l.client:
@@ -37,7 +37,8 @@ func (l *Layer) readMessages(p []byte) error {
 	return nil
 }
 
-// keyUpdateHeader is the only complete header that stays in Layer.message.
+// keyUpdateHeader is the header of a KeyUpdate message. It is the only header that stays in Layer.message once
+// complete.
 var keyUpdateHeader = [messageHeaderSize]byte{messageKeyUpdate, 0, 0, 1}
 
 // beginMessage checks the header of a message once it is complete.
@@ -74,8 +75,8 @@ func (l *Layer) readKeyUpdate(body []byte) error {
 // UpdateDue reports whether the peer waits for a KeyUpdate.
 func (l *Layer) UpdateDue() bool { return l.updateDue }
 
-// AppendUpdate appends a KeyUpdate and changes the key, if the peer has requested that or the key has reached its limit.
-// It must precede data. All requests since the last call get one response.
+// AppendUpdate appends a KeyUpdate and changes the key, if the peer has requested that or the key has reached its
+// limit. Call it before sealing data. One KeyUpdate answers all of the peer's requests since the last call.
 func (l *Layer) AppendUpdate(dst []byte) []byte {
 	if !l.updateDue && (l.out.sequence < updateAfter || !l.suite.tls13) {
 		return dst

@@ -90,7 +90,8 @@ func (l *Layer) Tailroom() int {
 
 // Seal appends one record with at most MaxPlaintext bytes of data to dst. Call AppendUpdate first.
 //
-// It works in place if data begins Headroom bytes behind the end of dst, and the capacity has Tailroom more bytes.
+// Seal encrypts in place if data starts exactly Headroom bytes past the end of dst, and the buffer has room for
+// Tailroom more bytes after data.
 func (l *Layer) Seal(dst, data []byte) []byte { return l.seal(dst, typeData, slices.Clip(data)) }
 
 // SealMutable is like Seal, but avoids a copy if data has spare capacity. TLS 1.3 encrypts the content type after the
@@ -240,7 +241,7 @@ func (l *Layer) decrypt(dst, record []byte) (kind byte, content []byte, err erro
 	return kind, content, nil
 }
 
-// unpad divides a TLSInnerPlaintext (RFC 8446, section 5.2).
+// unpad removes the padding from a TLSInnerPlaintext, and returns its type and content (RFC 8446, section 5.2).
 func unpad(inner []byte) (kind byte, content []byte, err error) {
 	for i := len(inner) - 1; i >= 0; i-- {
 		if inner[i] != 0 {

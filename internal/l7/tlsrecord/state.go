@@ -77,7 +77,7 @@ func (k Keys) fit(s *suite) bool {
 	return len(k.Secret) == s.secretSize() && slices.Max(k.Secret) > 0 && k.Sequence < maxSequence
 }
 
-// Attach returns the Layer for s, and wipes the secrets of s, so that it yields no second one.
+// Attach builds a Layer from s. It wipes the secrets in s, so that no second Layer can be built with the same keys.
 func Attach(s *State) (*Layer, error) {
 	if err := s.Check(); err != nil {
 		return nil, err

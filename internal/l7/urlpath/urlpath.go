@@ -25,12 +25,14 @@ var readingSteps = [...]func(path string) string{
 	WithoutEmptySegments,
 	WithoutDotSegments,
 	withoutHost,
-	func(p string) string { p, _, _ = strings.Cut(p, "%00"); return p }, // a string of C ends there
-	func(p string) string { return strings.TrimSuffix(p, "%0A") },       // $ of PCRE also matches before it
+	// A C string ends at the first NUL byte.
+	func(p string) string { p, _, _ = strings.Cut(p, "%00"); return p },
+	// In PCRE, $ also matches before a final newline.
+	func(p string) string { return strings.TrimSuffix(p, "%0A") },
 }
 
-// maxReadings limits the sum of the lengths of all readings of a path, plus readingCost
-// for each: about 50 readings of a short path, or two of 7 KiB.
+// maxReadings limits the total size of a path's readings, in bytes. Each reading counts as its length plus readingCost.
+// That allows about 50 readings of a short path, or two readings of a 7 KiB path.
 const (
 	maxReadings = 16 << 10
 	readingCost = 256
@@ -38,8 +40,8 @@ const (
 
 var errManyReadings = errors.New("the path has too many interpretations")
 
-// Readings returns all paths that some server may read in a path, which begins with
-// "/". It fails if there are too many.
+// Readings returns every way in which some server might interpret path, which must begin with "/". For example, /a;x/b
+// may be read as /a/b. It fails if there are too many readings.
 func Readings(path string) ([]string, error) {
 	all := []string{decodeUnambiguous(path)}
 	size := len(all[0])
@@ -156,8 +158,8 @@ func FirstByte(path string) (c byte, n int) {
 	return path[0], 1
 }
 
-// OfTarget returns the path of a target. unambiguous: the path is canonical, and all
-// backends read it alike, which is true for nearly all requests.
+// OfTarget returns the path of a request target. The second result is true if the path is already canonical and all
+// backends interpret it in the same way, as for nearly all requests.
 func OfTarget(target string) (path string, unambiguous bool) {
 	unambiguous = true
 	for i := range len(target) {
@@ -175,8 +177,8 @@ func OfTarget(target string) (path string, unambiguous bool) {
 	return target, unambiguous
 }
 
-// beginsName reports whether a segment that begins with a dot and c is a name, not a dot
-// segment.
+// beginsName reports whether a segment that starts with "." followed by the byte c must be an ordinary name, such as
+// .git, rather than a dot segment.
 func beginsName(c byte) bool { return c != '.' && Unreserved(c) }
 
 // DecodeEscapes decodes the escapes of the characters for which plain returns true, and
@@ -235,8 +237,8 @@ func Unreserved(c byte) bool {
 	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_' || c == '~'
 }
 
-// Visible reports whether backends find the same resource whether a character is escaped
-// or not.
+// Visible reports whether c is a visible ASCII character other than %, /, ? and #. Escaping such a character does not
+// change which resource a backend finds.
 func Visible(c byte) bool {
 	return ' ' < c && c < 0x7f && c != '%' && c != '/' && c != '?' && c != '#'
 }
