@@ -18,7 +18,9 @@ import (
 )
 
 const (
-	agentProbeEvery   = time.Second // for each agentProbeBatch targets
+	// agentProbeEvery is the pause between rounds of probes. The pause grows by the same amount for every
+	// agentProbeBatch targets.
+	agentProbeEvery   = time.Second
 	agentProbeBatch   = 2000
 	agentSilentAfter  = 2                     // unanswered probes; a false positive only costs flow table entries
 	agentAnswersDelay = 10 * time.Millisecond // time to batch answers before updating the maps
@@ -67,9 +69,9 @@ func newAgentProbes() (*agentProbes, error) {
 	return &agentProbes{conn: conn.(*net.UDPConn), wake: make(chan struct{}, 1), targets: map[agentTarget]*agentState{}}, nil
 }
 
-// follow replaces the set of targets with the keys of the map silent. Each value in the map says whether the caller
-// believes that the target is silent, that is, does not answer. A new target starts in that state. For an existing
-// target the belief may be out of date, and follow returns those targets for which it is.
+// follow replaces the set of targets with the keys of the given map. A value is true if the caller believes that the
+// target is silent, that is, does not answer. A new target starts in that state. follow returns the existing targets
+// whose real state differs from the caller's belief.
 func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarget]bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -89,7 +91,7 @@ func (p *agentProbes) follow(silent map[agentTarget]bool) (changed map[agentTarg
 func (p *agentProbes) signal() {
 	select {
 	case p.wake <- struct{}{}:
-	default: // run has yet to see an earlier signal
+	default: // a wake-up is already pending
 	}
 }
 

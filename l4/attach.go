@@ -75,7 +75,8 @@ func (a *attacher) attachXDP(h *netdev.Host, iface netlink.Link, mode lb.Fastpat
 		return last
 	}
 	var next attempt
-	obstacles := obstaclesAt(h, iface) // before generic XDP turns LRO off
+	// Read the settings first, because attaching generic XDP turns LRO off.
+	obstacles := obstaclesAt(h, iface)
 	next.mode, next.why = a.adopt(iface, mode, k)
 	if next.mode == lb.FastpathOff {
 		next.mode, next.why = a.attach(iface, mode, k)

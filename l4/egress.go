@@ -47,7 +47,7 @@ func (p *placement) redirectable(l netlink.Link) bool {
 	return false
 }
 
-// describeLinks computes the entries of the map links (bpf/links.h).
+// describeLinks computes the entries of the BPF map "links" (bpf/links.h).
 func (p *placement) describeLinks(h *netdev.Host) {
 	p.links = map[uint32]bpf.Link{}
 	for index, mode := range p.modes {

@@ -27,5 +27,5 @@ func appendTuple(b []byte, t steering.Tuple) []byte {
 
 func unmapped(a netip.Addr) []byte { return a.Unmap().AsSlice() }
 
-// rowOf reduces the upper half of a hash modulo lb.Rows, which is 1<<16 + 1.
+// rowOf reduces the upper half of a hash modulo steering.Rows, which is 1<<16 + 1.
 func rowOf(hash uint64) int { return int(uint32(hash>>32) % steering.Rows) }

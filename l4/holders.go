@@ -65,8 +65,8 @@ func holderChanges(have, want map[uint64]uint32) (old, changed map[uint64]uint32
 	return old, changed
 }
 
-// flowKey returns a flow's key in the map holders. The key's upper half selects the row. The lower half depends on the
-// ports, even if the row does not.
+// flowKey returns a flow's key in the BPF map "holders". The key's upper half selects the row. The lower half depends
+// on the ports, even if the row does not.
 func flowKey(s steering.Steering, t steering.Tuple) uint64 {
 	return rowHash(s, t)>>32<<32 | flowHash(s.Seed, t)&0xffffffff
 }

@@ -44,7 +44,8 @@ func (p pins) putInner(outer *ebpf.Map, index uint32, inner *ebpf.Map) (err erro
 		if id, err = p.pinInner(inner); err == nil {
 			err = outer.Put(index, inner)
 		}
-	} else if old != 0 { // a deletion waits for all CPUs
+	} else if old != 0 {
+		// Delete only if there is an entry, because a deletion is slow: it waits for all CPUs.
 		err = outer.Delete(index)
 	}
 	if err != nil || old == 0 || old == id || p.dir == "" {
@@ -62,7 +63,8 @@ func (p pins) pinInner(inner *ebpf.Map) (ebpf.MapID, error) {
 		return 0, err
 	}
 	id, _ := info.ID()
-	unpinned, err := inner.Clone() // Pin would move the pin of another layout
+	// Pin a clone. If inner is already pinned in another layout's directory, pinning it directly would move that pin.
+	unpinned, err := inner.Clone()
 	if err != nil {
 		return 0, err
 	}

@@ -19,7 +19,8 @@ type inlet struct {
 }
 
 // inlets returns the interfaces whose packets the XDP program must see. These are the configured interfaces, plus any
-// that announce VIPs, carry the tunnel between nodes, or lead to backends that searches query.
+// that announce VIPs, carry the tunnel between nodes, or lead to backends that are asked whether they have a connection
+// (see search.go).
 func (d *Datapath) inlets() (all []inlet) {
 	if len(d.options.Interfaces) == 0 {
 		return nil

@@ -17,7 +17,7 @@ import (
 type kernel struct {
 	bpf.Objects
 	pins     pins
-	rows     words // the map rows, in memory shared with the programs
+	rows     words // the BPF map "rows", in memory shared with the programs
 	node     words
 	peers    words
 	paths    words // the map path_mtus
@@ -222,7 +222,8 @@ func (k *kernel) put(w write, sockets map[uint64]int) error {
 	case tableQUICNodes:
 		return k.putQUICNode(w)
 	case tableVIPs:
-		if w.value != nil { // a number that is no longer in vipTable may keep its ports
+		// Deletions are skipped, because a stale entry is harmless once vipTable no longer refers to its number.
+		if w.value != nil {
 			return k.Vips.Put(w.key, w.value)
 		}
 	case tableVIPTable:

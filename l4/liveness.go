@@ -153,8 +153,8 @@ const (
 	heartbeatSize       = 20
 	heartbeatRequest    = 1
 	heartbeatReply      = 2
-	heartbeatCompatible = 3          // a request to a peer for which lacksOnlyDeaths holds
-	noAges              = 0xffffffff // the reply fills in both ages
+	heartbeatCompatible = 3          // a request to a peer whose view is old but compatible; see lacksOnlyDeaths
+	noAges              = 0xffffffff // placeholder in a request; the peer fills in its workers' and supervisor's ages
 )
 
 func (p *prober) request(n uint32) []byte {
@@ -423,7 +423,9 @@ func (p *prober) state() (differing bool, down, silent []netip.Addr) {
 		if disagrees || l.suspected() && !l.dead() || l.cutOff() {
 			differing = true
 		}
-		if l.down() && (!l.joining || l.dead()) { // a busy peer replies only when it has applied the join
+		// Be patient just after this node has joined. A peer replies only once it has applied the new membership, which
+		// may take a busy peer some time.
+		if l.down() && (!l.joining || l.dead()) {
 			down = append(down, a)
 		}
 		if l.silent() {
@@ -480,8 +482,8 @@ func (d *Datapath) updateLiveness() {
 	}
 }
 
-// extendConvergence keeps the rows converging for another convergingFor if reason is true. It zeroes deadlines that
-// have passed, because testing for zero is cheaper for the programs than comparing times.
+// extendConvergence extends the converging period to convergingFor from now, if its bool argument is true. It zeroes
+// deadlines that have passed, because testing for zero is cheaper for the programs than comparing times.
 func extendConvergence(n *bpf.Node, reason bool, now uint64) {
 	if reason {
 		n.ConvergingUntil = now + uint64(convergingFor)

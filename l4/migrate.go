@@ -44,7 +44,7 @@ func ownSpec() (*ebpf.CollectionSpec, error) {
 	for _, name := range []string{tableRows, tablePeers} {
 		m := spec.Maps[name]
 		m.ValueSize += uint32(more)
-		m.Key, m.Value = nil, nil // the kernel would compare the size with these types
+		m.Key, m.Value = nil, nil // drop the BTF types, which no longer match the size
 	}
 	return spec, nil
 }
@@ -290,7 +290,7 @@ func (d *Datapath) program(pin string, l link.Link) (*ebpf.Program, error) {
 		if err != nil {
 			return nil, err
 		}
-		mode := lb.FastpathNative // also for a deleted interface
+		mode := lb.FastpathNative // the default, in case the interface has been deleted
 		if iface, err := d.network.LinkByIndex(int(info.XDP().Ifindex)); err == nil {
 			mode = attachedMode(iface.Attrs())
 		}

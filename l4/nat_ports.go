@@ -40,7 +40,7 @@ func (p *sourcePorts) close() error { return errors.Join(p.ephemeral.Close(), p.
 // write updates the map if the sysctls have changed.
 func (p *sourcePorts) write(m *ebpf.Map) error {
 	var now [2]string
-	text := make([]byte, 16<<10) // the kernel returns a list only to a single read
+	text := make([]byte, 16<<10) // large, because the kernel returns the list only in a single read
 	for i, f := range []*os.File{p.ephemeral, p.reserved} {
 		n, err := f.ReadAt(text, 0)
 		if ignoring(io.EOF, err) != nil {

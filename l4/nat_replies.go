@@ -19,14 +19,15 @@ func (d *Datapath) routeReplies(s *bpf.NATService, vip netip.Addr) {
 	for index := range d.tunnels {
 		tunnel = d.host.At(index)
 	}
-	if tunnel == nil || len(d.tunnels) > 1 { // several next hops to the peers are uplinks, which also lead to clients
+	// If several interfaces lead to the peers, they are taken to be uplinks, which lead to the clients too.
+	if tunnel == nil || len(d.tunnels) > 1 {
 		return
 	}
 	clients := d.interfaceToClients(vip, tunnel)
 	if clients == tunnel {
 		return
 	}
-	network := netip.PrefixFrom(vip, vip.BitLen()) // contains no client
+	network := netip.PrefixFrom(vip, vip.BitLen()) // the default is just the VIP, which matches no client
 	for _, p := range d.host.Addresses(tunnel) {
 		if p.Addr().Is4() == vip.Is4() && p.Addr().IsGlobalUnicast() {
 			network = p

@@ -97,7 +97,7 @@ func replaceFlowTable(k *kernel, old *ebpf.Map, entries uint32) (*ebpf.Map, erro
 	if err == nil && old != nil {
 		err = eachEntry(old, func(key *bpf.NATTuple, e *bpf.NATEntry) {
 			if !key.Reply && e.Expires > monotonic() && table.Put(&e.Other, &bpf.NATEntry{Other: *key}) == nil {
-				_ = table.Put(key, e) // after a failure, a sweep removes the other entry
+				_ = table.Put(key, e) // if this fails, a sweep removes the reply entry just added
 			}
 		})
 	}

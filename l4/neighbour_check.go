@@ -32,15 +32,15 @@ type Unanswered struct {
 	Network   netip.Prefix // the subnet of Interface
 }
 
-// lookupTime covers the three attempts of the kernel, and the delay of a busy host.
+// lookupTime allows for the kernel's three attempts to resolve an address, plus the delay on a busy host.
 const (
 	lookupEvery = time.Minute
 	lookupTime  = 5 * time.Second
 	maxLookups  = 256 // per round; a sample suffices, because all VIPs of a subnet fail for the same reason
 )
 
-// NewNeighbourCheck opens netlink in the network namespace of the caller. Each round calls vips
-// for the addresses.
+// NewNeighbourCheck opens netlink in the network namespace of the caller. The vips callback is called in each round,
+// and returns the addresses to check.
 func NewNeighbourCheck(vips func() []netip.Addr) (*NeighbourCheck, error) {
 	network, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {

@@ -120,8 +120,8 @@ func (w *nextHops) route(address netip.Addr) (_ netlink.Route, err error) {
 	return netlink.Route{}, cmp.Or(err, error(unix.ENETUNREACH))
 }
 
-// peer returns the map entry of a peer. If the entry is not valid, the kernel sends the
-// packets to the peer, and missing is the reason for the report.
+// peer returns a peer's map entry. If the entry is not valid, packets to the peer are sent by the kernel instead of
+// XDP, and the error explains why, for the Report.
 func (w *nextHops) peer(address netip.Addr) (p bpf.Peer, missing error) {
 	p = bpf.Peer{Address: bpf.AddressOf(address), MTU: maxMTU}
 	found, err := w.find("peer", address)

@@ -13,8 +13,8 @@ import (
 // port looks open. So the closed ports of a backend are probed in turn, and each port keeps its last result until its
 // next probe.
 const (
-	refusalSpacing = 1500 * time.Millisecond // for each closed port
-	refusalMemory  = time.Hour               // for ports that are no longer probed
+	refusalSpacing = 1500 * time.Millisecond // with n closed ports, each is probed every n*refusalSpacing
+	refusalMemory  = time.Hour               // how long to remember a port that is no longer probed
 )
 
 // refusals records the closed UDP ports of each backend. The zero value is usable, and methods may be called

@@ -29,7 +29,7 @@ var thisLayout = sync.OnceValue(layoutOfSpec)
 func layoutOfSpec() string {
 	spec, err := ownSpec()
 	if err != nil {
-		return layoutVersion // loading fails for the same reason
+		return layoutVersion // loading will hit the same error and report it
 	}
 	return layout(spec)
 }

@@ -51,7 +51,7 @@ type derivation struct {
 	gone    []string // names of dead members
 	members []steering.Member
 	chains  []chain  // each row's owners, as indexes into members
-	local   []uint16 // index of each member in the map peers
+	local   []uint16 // index of each member in the BPF map "peers"
 	rows    []uint64 // as the programs read them
 }
 
@@ -231,7 +231,7 @@ func (d *derivation) pack(local []uint16) []uint64 {
 	return rows
 }
 
-// number returns the index of each member in the map peers.
+// number returns the index of each member in the BPF map "peers".
 func (p *planner) number(members []steering.Member, self string, have tables, want *tables) ([]uint16, error) {
 	index := inverse(have.peers)
 	free := freeNumbers(have.peers, bpf.Peers, bpf.Self+1)

@@ -34,7 +34,8 @@ func setOnSockets(b steering.SteeredBind, option, value int) error {
 		if fd < 0 {
 			continue
 		}
-		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, value); err != nil && !errors.Is(err, unix.ENOENT) { // no filter
+		// ENOENT means that there was no filter to remove.
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, value); err != nil && !errors.Is(err, unix.ENOENT) {
 			return err
 		}
 	}

@@ -128,7 +128,7 @@ var noChain = chain{-1, -1, -1}
 // A host that has rebooted since it owned a row comes last in the chain, because the reboot ended its connections. It
 // stays in the chain because nodes that had not yet heard of the reboot may have sent it new connections.
 //
-// If a row has more previous owners than fit, the type precedence decides which owners stay.
+// If a row has more previous owners than fit, some must be dropped. The comment on the precedence type explains which.
 func chains(epochs []steering.Epoch, gone []string, owners func(steering.Epoch) []int16) ([]steering.Member, []chain) {
 	members, present, rebooted := membersOf(epochs, gone)
 	rows := make([]chain, steering.Rows)
@@ -182,8 +182,8 @@ func membersOf(epochs []steering.Epoch, gone []string) (members []steering.Membe
 	return members, present, rebooted
 }
 
-// addOwners appends an epoch's owners to the rows' chains, and calls full for each chain that has no room. index
-// translates the epoch's member indexes to the indexes used in chains.
+// addOwners appends an epoch's owners to the rows' chains, and calls the callback for each chain that has no room.
+// index translates the epoch's member indexes to the indexes used in chains.
 func addOwners(rows []chain, owners, index []int16, full func(c *chain, row int, owner int16)) {
 	for row, owner := range owners {
 		if owner >= 0 && index[owner] >= 0 && !rows[row].add(index[owner]) {

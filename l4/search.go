@@ -89,7 +89,8 @@ func (d *Datapath) refreshSearches() {
 	}
 }
 
-// probeTargets returns the backends that searches may ask, with their numbers and their state in the map.
+// probeTargets returns the backends that a search may query. For each, it gives the backend's number, and whether the
+// BPF map currently marks it as silent.
 func (d *Datapath) probeTargets() (numbers map[agentTarget]uint32, silent map[agentTarget]bool) {
 	numbers, silent = map[agentTarget]uint32{}, map[agentTarget]bool{}
 	vips := searchingServices(d.applied)
@@ -189,7 +190,7 @@ func (k *kernel) removeOrders(keep map[uint32]netip.AddrPort) error {
 	return err
 }
 
-// searchInterfaces returns the names of the Ethernet interfaces that lead to the backends that searches query. Once
+// searchInterfaces returns the names of the Ethernet interfaces that lead to the backends queried during a search. Once
 // listed, an interface stays in the list as long as any service uses searches, even if its routes disappear. The reason
 // is that attaching XDP may itself take the link down and remove the routes.
 func (d *Datapath) searchInterfaces() (names []string) {

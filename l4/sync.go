@@ -89,7 +89,7 @@ const (
 	tableLimits    = "limits"
 )
 
-// diff lists the writes that turn have into want.
+// diff lists the writes that turn the current tables (have) into the desired ones (want).
 //
 // Invariant: after each single write, every reference that a packet can follow has its
 // target. So diff writes targets before the entries that refer to them, from the listening

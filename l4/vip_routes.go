@@ -88,8 +88,8 @@ func (v *vipRoutes) remove(r vipRoute) error {
 	return nil
 }
 
-// assignedFlags distinguish the addresses that assign added from the operator's own. Marking an address as deprecated
-// keeps it from being the source of new connections.
+// assignedFlags mark the addresses added by vipRoutes.assign, to tell them apart from the operator's own. Marking an
+// address as deprecated keeps it from being the source of new connections.
 const assignedFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_DEPRECATED
 
 // assign makes a VIP an address of lo. A route is not enough for servers that open a socket for each address, as BIND does.

@@ -31,8 +31,8 @@ type AuditEntry struct {
 	Body       any       `json:"body,omitempty"`       // the request body; for a configuration, only its size and digest
 	Generation string    `json:"generation,omitempty"` // result of the change
 	DryRun     bool      `json:"dry_run,omitempty"`
-	// Rejected is the error, or "" if the change was applied. Other builds read this field's JSON key from the same
-	// file.
+	// Rejected is the error, or "" if the change was applied. Do not rename the JSON key, because other versions of lbd
+	// read the same log file.
 	Rejected string `json:"rejected,omitempty"`
 }
 

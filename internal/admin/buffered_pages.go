@@ -29,7 +29,8 @@ func bufferPages(next http.Handler) http.Handler {
 			return
 		}
 		slowest := pageTime + time.Duration(size/leastPerSec)*time.Second
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(slowest)) // only the recorder of a test returns an error
+		// SetWriteDeadline fails only with the response recorder that tests use.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(slowest))
 		w.WriteHeader(p.status)
 		_, _ = w.Write(p.text.Bytes())
 	})

@@ -55,7 +55,7 @@ func DialWith(address string, dial func(context.Context) (net.Conn, error)) *Cli
 			}
 			return conn, nil
 		},
-		IdleConnTimeout: idleTime / 2, // before the server closes the idle connection
+		IdleConnTimeout: idleTime / 2, // close an idle connection before the server does
 	}}}
 }
 

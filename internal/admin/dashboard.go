@@ -176,8 +176,9 @@ func serveFile(w http.ResponseWriter, r *http.Request, name string) {
 	_, _ = w.Write(text)
 }
 
-// streamDashboard sends states, events and points until the page is closed. Earlier counters come
-// first, so that the first state has rates. The write deadline disconnects a page that does not read.
+// streamDashboard sends states, events and points until the page is closed. It starts by sending the counters from a
+// few seconds ago, so that the page can compute rates as soon as the first state arrives. The write deadline
+// disconnects a page that does not read.
 func (a *endpointServer) streamDashboard(w http.ResponseWriter, r *http.Request, looks *dashboardCache) {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")

@@ -19,7 +19,7 @@ type access int
 
 const (
 	everyUser access = iota // reads data that every user of the host may read
-	operator                // reads documents, or needs much CPU time
+	operator                // reads configuration texts, or needs much CPU time
 	modifies                // changes the node
 )
 

@@ -67,7 +67,8 @@ func (a client) gone() bool {
 	if a.conn == nil {
 		return false
 	}
-	fds := []unix.PollFd{{}} // POLLHUP is always reported
+	// No events need to be requested, because poll(2) always reports POLLHUP.
+	fds := []unix.PollFd{{}}
 	err := a.conn.Control(func(fd uintptr) {
 		fds[0].Fd = int32(fd)
 		_, _ = unix.Poll(fds, 0)

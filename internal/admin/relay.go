@@ -26,7 +26,8 @@ import (
 // AllNodes is the value of the "node" parameter that selects the whole cluster.
 const AllNodes = "*"
 
-// unansweredHeader lists the nodes that are missing from a sum.
+// unansweredHeader is set on a response that combines the results of all nodes. It lists the nodes that did not answer,
+// and whose results are therefore missing.
 const unansweredHeader = "Cirque-Unanswered"
 
 // Bounds of relayed requests.
@@ -253,7 +254,8 @@ func (a *endpointServer) askAll(ctx context.Context, path string, r relayedReque
 	for i, res := range responses {
 		if res.Status == http.StatusOK {
 			answers = append(answers, answer[json.RawMessage]{others[i], res.Body, clocks[i]})
-			// A node with its own configuration file may lack the backend.
+			// A 404 to a GET request does not count as unanswered. A node with its own configuration file may simply
+			// not have the requested backend.
 		} else if res.Status != http.StatusNotFound || r.Method != http.MethodGet {
 			unanswered = append(unanswered, others[i])
 		}
@@ -299,13 +301,13 @@ func (a *endpointServer) isAlive(node string) bool {
 }
 
 // On returns a client whose requests go to the named node, or to the whole cluster if node is AllNodes. Endpoints
-// without the "node" parameter reject such requests. If the function unanswered is not nil, it receives the nodes that
-// are missing from a sum.
+// without the "node" parameter reject such requests. With AllNodes, a response combines the results of the nodes that
+// answered. If some nodes did not, the client passes their names to the callback `unanswered`, which may be nil.
 func (c *Client) On(node string, unanswered func(nodes []string)) *Client {
 	return &Client{c.path, c.http, node, unanswered}
 }
 
-// withNode adds the parameter node to the target of a request.
+// withNode adds the "node" query parameter to a request's path and query.
 func (c *Client) withNode(target string) string {
 	switch {
 	case c.node == "":

@@ -125,7 +125,7 @@ func Handler(c Control, o Options) http.Handler {
 }
 
 // ReadOnlyHandler serves the endpoints that every user of the host may use. These endpoints change nothing and return
-// no document.
+// no configuration text.
 func ReadOnlyHandler(c Control, o Options) http.Handler {
 	a := newAPI(c, o, everyUser)
 	mux := a.mux(func(e endpoint) bool { return e.access == everyUser })
@@ -178,7 +178,8 @@ func (a *endpointServer) serve(e endpoint) http.HandlerFunc {
 type timedWriter struct{ http.ResponseWriter }
 
 func (w timedWriter) Write(p []byte) (int, error) {
-	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline()) // only the recorder of a test returns an error
+	// SetWriteDeadline fails only with the response recorder that tests use.
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline())
 	return w.ResponseWriter.Write(p)
 }
 

@@ -44,7 +44,7 @@ var sums = map[string]sumFunc{
 
 type sumFunc func(all []answer[json.RawMessage], unanswered []string) (any, error)
 
-// decoded adapts a function for one type of responses.
+// decoded builds a sumFunc that decodes each node's JSON response as a T, and passes the results to sum.
 func decoded[T, Sum any](sum func(all []answer[T], unanswered []string) Sum) sumFunc {
 	return func(encoded []answer[json.RawMessage], unanswered []string) (any, error) {
 		all := make([]answer[T], len(encoded))
@@ -58,7 +58,7 @@ func decoded[T, Sum any](sum func(all []answer[T], unanswered []string) Sum) sum
 	}
 }
 
-// added adapts a function that adds two responses.
+// added builds a sumFunc that combines all nodes' responses by calling add on two of them at a time.
 func added[T any](add func(sum, more T) T) sumFunc {
 	return decoded(func(all []answer[T], _ []string) T { return fold(all, add) })
 }
@@ -200,7 +200,8 @@ func sumProblems(all []answer[[]api.Problem]) []api.Problem {
 	return sum
 }
 
-// addClasses adds the requests of another node to the routes that this node has.
+// addClasses adds another node's request counts by status class (more) to this node's routes (sum). Routes are matched
+// by label.
 func addClasses(sum, more []Route) {
 	classes := map[string]map[string]float64{}
 	for _, r := range more {
@@ -394,7 +395,8 @@ func sumPoints(all []answer[[]Point], _ []string) []Point {
 				p.Latency[i] = max(p.Latency[i], seconds)
 			}
 			sum.Latency = p.Latency
-			if p.HitRatio != nil { // the mean, because the nodes get equal shares of the requests
+			// Take the plain mean of the nodes' hit ratios, because the nodes get equal shares of the requests.
+			if p.HitRatio != nil {
 				cacheable[at]++
 				mean := cmp.Or(sum.HitRatio, p.HitRatio)
 				sum.HitRatio = new(*mean + (*p.HitRatio-*mean)/cacheable[at])

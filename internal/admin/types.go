@@ -44,7 +44,8 @@ type Status struct {
 	Problems         []api.Problem       `json:"problems"` // problems that an operator can fix; any of them makes the node degraded
 	Notes            []string            `json:"notes"`    // chosen modes, and limitations of this host
 
-	Recent *verdict.Report `json:"-"` // the traffic that the server has yet to judge
+	// Recent describes the recent traffic. The admin server looks for problems in it, and adds them to Problems.
+	Recent *verdict.Report `json:"-"`
 
 	// UpgradeAwaits says what an upgrade of this node still waits for. The text is empty once the peers see the node
 	// serving.

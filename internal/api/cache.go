@@ -92,7 +92,7 @@ type CacheObject struct {
 	Selected bool     `json:"selected"` // it matches the request
 	Pool     string   `json:"pool"`
 	Vary     []string `json:"vary,omitempty"` // request headers that select it, as "name: value"
-	Key      []string `json:"key,omitempty"`  // headers and cookies that the setting key adds
+	Key      []string `json:"key,omitempty"`  // headers and cookies that the `key` setting adds to the cache key
 
 	Status       int      `json:"status"`
 	Length       int64    `json:"length"` // body size in bytes, or -1 if not known yet

@@ -27,7 +27,7 @@ type CanaryState string
 // The states of a canary.
 const (
 	CanaryRunning    CanaryState = "running"
-	CanaryPaused     CanaryState = "paused" // it takes no step, but can be rolled back
+	CanaryPaused     CanaryState = "paused" // its share stays as it is, but a rollback is still possible
 	CanaryPromoted   CanaryState = "promoted"
 	CanaryRolledBack CanaryState = "rolled back"
 )

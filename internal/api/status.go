@@ -75,7 +75,8 @@ type HealthReport struct {
 	Fails  uint64
 	Last   []CheckResult // at most 8, newest first
 
-	// UpSince is when the backend had become up, if the last change took it out of that state. Otherwise it is zero.
+	// UpSince is set only if the last change of Health was from up to another state. It is the time at which that
+	// period of being up began.
 	UpSince time.Time
 
 	ByPeers            bool // other nodes check the backend, and this node uses their results
@@ -125,7 +126,7 @@ type SourceStatus struct {
 	Failing  time.Time // when lookups began to fail; zero if the last one succeeded
 	Err      error     // the error from the last lookup
 	Missing  bool      // a DNS server has responded at least once that the name has no address
-	Gone     bool      // it has done so for 30 s, or since the start
+	Gone     bool      // DNS has reported no address for 30 s, or ever since the start
 	Lookups  uint64
 	Failures uint64
 }

@@ -11,13 +11,14 @@ import (
 
 // This file reads certificate revocation lists (RFC 5280, section 5).
 
-// CRLs has revoked certificates. It never changes, and nil is an empty one.
+// CRLs is a set of revoked certificates. It never changes once it is built. A nil CRLs is an empty set.
 type CRLs map[certificateID]bool
 
 type certificateID struct{ issuer, serial string }
 
-// ParseCRLs reads lists in PEM, or one in DER. Each must be signed by one of the CAs in the PEM text cas. A list applies
-// beyond its nextUpdate, so that a forgotten renewal neither locks out all clients nor admits a revoked one.
+// ParseCRLs reads any number of revocation lists in PEM, or a single one in DER. Each list must be signed by one of the
+// CAs in cas, which is PEM. A list stays in force after its nextUpdate time, so that a forgotten renewal neither locks
+// out all clients nor admits a revoked one.
 func ParseCRLs(text, cas []byte) (CRLs, error) {
 	var issuers []*x509.Certificate
 	for _, der := range blocks(cas, "CERTIFICATE") {
@@ -77,7 +78,7 @@ func blocks(text []byte, kind string) (all [][]byte) {
 	return all
 }
 
-// Revokes reports whether s has any certificate of the verified chains of a peer.
+// Revokes reports whether any certificate in a peer's verified chains has been revoked.
 func (s CRLs) Revokes(chains [][]*x509.Certificate) bool {
 	return len(s) > 0 && slices.ContainsFunc(slices.Concat(chains...), func(c *x509.Certificate) bool {
 		return s[certificateID{string(c.RawIssuer), c.SerialNumber.Text(16)}]

@@ -13,24 +13,27 @@ import (
 
 // This file finds the certificates in a directory, and their keys.
 //
-// The result is a text, the listing. It stands for the directory among the files of a configuration, so a new
-// certificate is a changed file, and workers need no access to the directory. It has the names of each certificate and
-// its key, each ended by a zero byte, and then those of the subdirectories without a certificate, each ended by a slash.
+// The result is a text called the listing. Among a configuration's files, the listing serves as the directory's
+// content. So adding a certificate looks like a change to a file, and workers need no access to the directory. The
+// listing begins with the file names of each certificate and its key, each followed by a zero byte. Then come the names
+// of the subdirectories that hold no certificate, each followed by a slash.
 
-// maxPairs is the bound of a listener's list of certificates.
+// maxPairs limits the certificates in a directory. A listener's list of certificates has the same limit.
 const maxPairs = 100_000
 
 var (
 	keySuffixes = []string{".key", "-key.pem", ".key.pem"}
-	// otherSuffixes are those of files that tools and editors leave beside certificates.
+	// otherSuffixes identifies the files that tools and editors leave beside certificates. List skips these files.
 	otherSuffixes = []string{".ocsp", ".issuer", ".issuer.crt", ".sctl", ".csr", ".json", ".tmp", ".bak", ".old", "~", "README"}
-	// otherNames are those of files that are no certificates unless they have a key file. Secrets of Kubernetes have ca.crt.
+	// otherNames lists files that count as certificates only if they have a separate key file. For example, a
+	// Kubernetes Secret can hold a ca.crt beside the server's certificate.
 	otherNames = []string{"ca.crt", "dhparam.pem", "dhparams.pem"}
 	// layouts are the certificate and the key in a subdirectory, as certbot and Kubernetes name them.
 	layouts = [][2]string{{"fullchain.pem", "privkey.pem"}, {"tls.crt", "tls.key"}}
 )
 
-// Name returns the name of a directory among files. It ends with a slash, as that of no file does.
+// Name returns the name under which a directory appears among a configuration's files. The name ends with a slash, so
+// it cannot be mistaken for a regular file's name.
 func Name(directory string) string { return strings.TrimRight(directory, "/") + "/" }
 
 // IsName reports whether name is a result of Name.
@@ -121,8 +124,8 @@ func Pairs(name string, listing []byte) iter.Seq2[string, string] {
 // IsEmpty reports whether a listing has no certificate.
 func IsEmpty(listing []byte) bool { return bytes.IndexByte(listing, 0) < 0 }
 
-// Vacant returns the names of the subdirectories without a certificate. Watch them too: a new file in one of them does
-// not change the directory. name is a result of Name.
+// Vacant returns the names of the subdirectories that hold no certificate. Callers must watch these too, because
+// creating a file in a subdirectory does not modify the parent directory. The name argument is a result of Name.
 func Vacant(name string, listing []byte) (all []string) {
 	for sub := range strings.FieldsFuncSeq(string(vacantPart(listing)), func(r rune) bool { return r == '/' }) {
 		all = append(all, name+sub)
@@ -132,8 +135,9 @@ func Vacant(name string, listing []byte) (all []string) {
 
 func vacantPart(listing []byte) []byte { return listing[bytes.LastIndexByte(listing, 0)+1:] }
 
-// KeepKeys returns a listing in which each certificate of the previous listing keeps its key file, unless it fits the
-// new one. fits gets names as Pairs returns them.
+// KeepKeys prevents a wrong key file from replacing the one in use. If listing pairs a certificate with a different key
+// file than previous did, KeepKeys calls fits to ask whether the new key matches the certificate. If it does not, the
+// returned listing keeps the old key file. fits gets the file names in the form that Pairs returns.
 func KeepKeys(name string, listing, previous []byte, fits func(cert, key string) bool) []byte {
 	if len(previous) == 0 || bytes.Equal(listing, previous) {
 		return listing

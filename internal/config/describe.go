@@ -28,7 +28,7 @@ func describe(t reflect.Type, field string) string {
 	if field != "" {
 		f, _ := t.FieldByName(field)
 		if outer := f.Index[:len(f.Index)-1]; len(outer) > 0 {
-			t = t.FieldByIndex(outer).Type // an embedded struct
+			t = t.FieldByIndex(outer).Type // the field is declared in this embedded struct
 		}
 		field = "." + field
 	}

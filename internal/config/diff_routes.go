@@ -50,7 +50,7 @@ func routePaths(routes []*Route) func(int) string {
 // routeIdentities are the ways to match a new route with its old version, from the most reliable to the least. Each
 // function returns a comparable value, or nil if that way does not apply to the route.
 var routeIdentities = []func(*Route) any{
-	func(r *Route) any { return unlessZero(r.text) }, // a shortcut for the next test
+	func(r *Route) any { return unlessZero(r.text) }, // same text; cheaper than the next comparison
 	func(r *Route) any { return canonical(reflect.ValueOf(r)) },
 	func(r *Route) any { return unlessZero(r.Name) },
 	func(r *Route) any { return canonical(reflect.ValueOf(r.Match)) },

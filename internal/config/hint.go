@@ -9,8 +9,8 @@ import (
 
 // This file has the advice for keys and values that come from the configurations of other proxies.
 
-// keyHints maps keys of other proxies' files, and former keys, to hints. "place.key"
-// takes precedence over "key", which applies everywhere.
+// keyHints holds hints for keys that come from other proxies or from earlier versions of lbd. An entry with a path,
+// such as "pools.*.server", takes precedence over a bare key such as "server", which applies everywhere.
 var keyHints = map[string]string{
 	"server":                             "write the addresses under listeners, and the rules for requests under routes",
 	"servers":                            "write the addresses under listeners, the rules under routes, and the backends under pools",

@@ -76,12 +76,15 @@ func ParseWith(settings, objects []byte, o Options) (*Config, error) {
 // unless the documents are too large.
 func parseBy(o Options, read func(*parse)) (*Config, error) {
 	p := newParse(o)
-	if o.Previous != nil && (o.Notes == nil || o.Previous.noted != nil) { // see notePools
+	// If notes are wanted, reuse pieces only from a parse that also looked for notes. notePools explains why.
+	if o.Previous != nil && (o.Notes == nil || o.Previous.noted != nil) {
 		p.known = o.Previous.pieces
 	}
 	read(p)
 	c, err := p.finish()
-	if p.skips && (err != nil || p.needsAll || !c.checksPiecesLike(o.Previous)) { // errors need the positions of all pieces
+	// Parse again without skipping any piece if the shortcut was not enough. For example, errors need the positions of
+	// all pieces.
+	if p.skips && (err != nil || p.needsAll || !c.checksPiecesLike(o.Previous)) {
 		p = newParse(o)
 		read(p)
 		c, err = p.finish()

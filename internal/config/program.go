@@ -24,7 +24,8 @@ func (p *parse) setProgramDefaults() {
 	}
 }
 
-// functions reports a check or discovery that the program lacks.
+// functions records an error if a pool's check.func or discover.func names a function that this program does not
+// define.
 func (v *validator) functions(p *Pool) {
 	if thisProgram == nil {
 		return

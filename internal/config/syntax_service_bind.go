@@ -56,7 +56,7 @@ func (b ServiceBind) String() string {
 	return validString(b.first.IsValid(), b.first)
 }
 
-// MarshalText writes b as a document does.
+// MarshalText formats b in the syntax of the configuration file, such as 192.0.2.10:53.
 func (b ServiceBind) MarshalText() ([]byte, error) { return []byte(b.String()), nil }
 
 // UnmarshalText reads the result of MarshalText.

@@ -125,9 +125,11 @@ func (f *FilterSpec) Role() Role { return f.role }
 type ReservedFields struct {
 	Identity  []string // no client or proxy may send these
 	FromProxy []string // only trusted proxies may send these
-	Discards  []string // patterns; removed early only if the filter is on a listener, and only on that listener
-	Copies    []string // exceptions to Discards
-	Sets      []string // these count as Identity if they are marks; see FilterConditions.Marks
+	// Discards holds patterns for the headers that the filter removes. They are removed before routing only if the
+	// filter belongs to a listener, and then only from that listener's requests.
+	Discards []string
+	Copies   []string // exceptions to Discards
+	Sets     []string // these count as Identity if they are marks; see FilterConditions.Marks
 }
 
 // Reserve declares the reserved headers of the filter to which the node belongs.

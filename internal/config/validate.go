@@ -254,8 +254,8 @@ func (c *ClusterSettings) CacheBind() netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// binds reports addresses that are bound twice. Port 0 selects any free port, so it never
-// conflicts. An address can be bound beside a wildcard with the same port.
+// binds reports addresses that are bound twice. Port 0 selects any free port, so it never conflicts. A specific address
+// does not conflict with the wildcard address either, so 192.0.2.1:80 and :80 can both be bound.
 func (v *validator) binds() {
 	type owner struct {
 		at   any

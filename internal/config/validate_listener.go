@@ -18,7 +18,9 @@ func (v *validator) listeners() {
 }
 
 func (v *validator) listenerFilters(l *Listener) {
-	before := len(v.errs) // a filter with wrong settings declares no role
+	// Check the roles below only if v.filters finds no errors, because a filter with invalid settings declares no
+	// roles.
+	before := len(v.errs)
 	v.filters(l.Filters, nil)
 	if valid := len(v.errs) == before; !l.Protocol.HasRoutes() {
 		for _, f := range l.Filters {

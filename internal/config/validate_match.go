@@ -26,7 +26,7 @@ func (v *validator) match(m *Match) {
 	}
 }
 
-// filterConditions checks when and unless.
+// filterConditions checks a filter's `when` and `unless` keys.
 func (v *validator) filterConditions(f *FilterSpec) {
 	for m := range f.matches {
 		v.match(m)
@@ -36,9 +36,9 @@ func (v *validator) filterConditions(f *FilterSpec) {
 	}
 }
 
-// conditionsOnIdentity rejects a when or unless that tests a header which only filters set. Conditions are evaluated
-// before the filters run, so they never find such a header. For example, a rate limit for requests with a certain user
-// header would never apply.
+// conditionsOnIdentity rejects a `when` or `unless` condition on a header that only filters set. Conditions are
+// evaluated before the filters run, so they never find such a header. For example, a rate limit for requests with a
+// certain user header would never apply.
 func (v *validator) conditionsOnIdentity() {
 	identity := map[string]bool{}
 	for _, name := range v.config.Reserved().Identity {
@@ -67,7 +67,7 @@ func (m *Match) headers() (all []string) {
 	return all
 }
 
-// matches returns the entries of when and unless.
+// matches yields the entries of When and Unless.
 func (c *FilterConditions) matches(yield func(*Match) bool) {
 	for _, list := range [...][]Match{c.When, c.Unless} {
 		for i := range list {
@@ -179,7 +179,7 @@ func (l *Values) decodeNode(d *decoder, n ast.Node) {
 	}
 }
 
-// MarshalText writes the values as a document does.
+// MarshalText formats the list of values as it would be written in the YAML configuration.
 func (l Values) MarshalText() ([]byte, error) { return []byte(valuesText(l)), nil }
 
 // MarshalText writes the network or the name of the file.

@@ -90,7 +90,7 @@ var fileTypes = map[string]string{
 // maxResponseFile bounds respond.file, in bytes. Each file stays in the memory of every worker.
 const maxResponseFile = 1 << 20
 
-// responseFiles returns the files of all routes with respond, each once.
+// responseFiles returns the files that routes name in respond.file, without duplicates.
 func (c *Config) responseFiles() (all []fileGroup) {
 	seen := map[string]bool{}
 	for _, r := range c.Routes {

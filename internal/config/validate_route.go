@@ -35,7 +35,7 @@ func (v *validator) route(r *Route) {
 	v.timeout(&r.Timeout)
 }
 
-// timeout records which keys are omitted, and requires that attempt is shorter than request.
+// timeout records which keys are omitted, and requires that timeout.attempt is shorter than timeout.request.
 func (v *validator) timeout(t *RouteTimeout) {
 	t.DefaultRequest, t.DefaultIdle = !v.has(&t.Request), !v.has(&t.Idle)
 	t.DefaultTunnel, t.DefaultTotal = !v.has(&t.Tunnel), !v.has(&t.Total)

@@ -189,7 +189,7 @@ func (n *nesting) tooDeep(t *token.Token) bool {
 		n.flow++
 	case token.MappingEndType, token.SequenceEndType:
 		n.flow--
-	case token.SequenceEntryType: // - - - nests on one line
+	case token.SequenceEntryType: // count the dashes, because "- - -" nests lists within one line
 		n.dashes++
 		n.leave(t.Position.Column)
 	case token.MappingValueType:
@@ -279,7 +279,7 @@ func (r *resolver) Visit(n ast.Node) ast.Visitor {
 		value := r.named[name]
 		if value == nil && r.err == nil {
 			hint := nearest(name, keys(r.named))
-			if !validName(name) { // such as *.example
+			if !validName(name) { // probably an unquoted wildcard, such as *.example
 				hint = fmt.Sprintf("write %q: text that begins with * needs quotes", "*"+name)
 			}
 			r.err = r.doc.errorNode(n, CodeAlias, fmt.Sprintf("no anchor %q is defined before this alias", name), hint)

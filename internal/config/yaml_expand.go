@@ -90,7 +90,7 @@ func (e *expander) visitRoutes() bool {
 	return true
 }
 
-// outlineVariables skips the pieces without a variable.
+// outlineVariables calls outline, and lets it skip the pools and certificates that contain no variable.
 func outlineVariables(file string, marked []byte) (*document, *Error) {
 	return outline(file, marked, func(piece string) bool { return !hasVariable(piece) })
 }

@@ -16,9 +16,10 @@ type Node struct {
 	node ast.Node
 }
 
-// Decode reads the node into v, a pointer to a struct with the tags of decoder: yaml,
-// default, range, one, words, need, short and by. Unknown keys are errors. The error is an
-// Errors with all problems. If the node is empty, v gets its defaults.
+// Decode reads the node into v, which must point to a struct. The struct's tags declare the keys, defaults and limits,
+// as in `yaml:"timeout" default:"2s" range:"1s..1m"`. The comment on type decoder explains all supported tags. Unknown
+// keys are errors, and the returned error is an Errors that lists all problems. If the node is empty, v gets its
+// defaults.
 func (n Node) Decode(v any) error {
 	target := reflect.ValueOf(v).Elem()
 	if n.doc != nil && n.doc.uses != nil && n.doc.uses.settings != nil {

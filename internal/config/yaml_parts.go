@@ -23,7 +23,8 @@ var partLine = regexp.MustCompile(`(?m)^` + partPrefix + `(".*")\r?\n`)
 // line numbers and anchors. The workers, the history and the cluster get all files as one text, so they never read a
 // file that has changed on disk in the meantime.
 func parts(file string, text []byte) (all []part) {
-	if len(text) > maxDocument || !bytes.Contains(text, []byte(partPrefix)) { // open reports the size
+	// An oversized text is not split. The function open rejects it later.
+	if len(text) > maxDocument || !bytes.Contains(text, []byte(partPrefix)) {
 		return []part{{file, text}}
 	}
 	from := 0

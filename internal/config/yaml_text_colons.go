@@ -27,7 +27,8 @@ func joinColons(tokens token.Tokens) token.Tokens {
 			switch {
 			case isPlain(head) && adjacent(head, t):
 				out = out[:len(out)-1]
-			case head.Type == token.SequenceStartType || head.Type == token.CollectEntryType: // [:80]
+			// The element begins with the colon, as in [:80].
+			case head.Type == token.SequenceStartType || head.Type == token.CollectEntryType:
 				head = token.String("", "", t.Position)
 			default:
 				out.Add(t)

@@ -143,7 +143,9 @@ const unanswered = "?"
 // writing to its server.
 func Unanswered(name string) config.Backend { return config.Backend{Name: unanswered + name} }
 
-// beforeUnanswered returns the entries that a pool uses before its first unanswered name, and the entry of that name, if any.
+// beforeUnanswered finds the first host name, in the pool's failover order, whose lookup got no answer. It returns the
+// backends that come before that name, and the name's own entry as stop. If there is no such name, it returns all
+// backends and nil.
 func beforeUnanswered(p *config.Pool, byName map[string][]config.Backend) (entries []*config.Backend, stop *config.Backend) {
 	for _, backup := range []bool{false, true} {
 		for at, name := range p.Backends {

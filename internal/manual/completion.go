@@ -8,9 +8,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Completion adds the command completion of cobra. It replaces the script for bash, because
-// that script needs functions of the package bash-completion, which many hosts lack. Call
-// it after the output of root is set.
+// Completion adds cobra's "completion" command to root. It patches the bash script, which otherwise needs the
+// bash-completion package that many hosts lack. Call it after setting root's output.
 func Completion(root *cobra.Command) {
 	root.InitDefaultCompletionCmd()
 	bash, _, err := root.Find([]string{"completion", "bash"})
@@ -31,8 +30,8 @@ func Completion(root *cobra.Command) {
 	}
 }
 
-// alone replaces the calls of functions of bash-completion. The replacement splits words at
-// blanks, and leaves file names to bash.
+// alone patches cobra's bash script to work without the bash-completion package. The patched script splits words at
+// blanks, and lets bash complete file names.
 var alone = strings.NewReplacer(
 	`    _get_comp_words_by_ref "$@" cur prev words cword
 `, `    if declare -F _get_comp_words_by_ref >/dev/null 2>&1; then

@@ -7,7 +7,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Flags returns the types of the flags of root and of each command below it, by the path of the command.
+// Flags lists the flags of root and all its subcommands, keyed by command path. Each inner map gives the type of a long
+// flag such as "--name", and the long name of a shorthand such as "-n".
 func Flags(root *cobra.Command) map[string]map[string]string {
 	flags := map[string]string{}
 	root.LocalFlags().VisitAll(func(f *pflag.Flag) {

@@ -104,7 +104,7 @@ func Commands(c *cobra.Command) (all []*cobra.Command) {
 	return all
 }
 
-// description returns the text that --help prints: a long one begins with a summary of its own.
+// description returns the text that --help prints. c.Long begins with its own summary, so c.Short is only a fallback.
 func description(c *cobra.Command) string { return cmp.Or(c.Long, c.Short+".") }
 
 func usage(c *cobra.Command) string {

@@ -30,7 +30,8 @@ func readFeature(iface, name string) (on, changeable bool, err error) {
 	if err != nil {
 		return false, false, err
 	}
-	const available, active = 0, 2 // indexes among the words available, requested, active and never_changed
+	// Each block in the reply has four 32-bit words: "available", "requested", "active" and "never_changed".
+	const available, active = 0, 2
 	isSet := func(word int) bool {
 		return binary.NativeEndian.Uint32(reply[8+16*(bit/32)+4*word:])>>(bit%32)&1 != 0
 	}
@@ -43,7 +44,7 @@ func SetFeature(iface, name string, on bool) error {
 	if err != nil {
 		return err
 	}
-	request := make([]uint32, 2+2*blocks) // each block has the words valid and requested
+	request := make([]uint32, 2+2*blocks) // each block has two 32-bit words, "valid" and "requested"
 	request[0], request[1], request[2+2*(bit/32)] = unix.ETHTOOL_SFEATURES, uint32(blocks), 1<<(bit%32)
 	if on {
 		request[3+2*(bit/32)] = 1 << (bit % 32)
@@ -71,7 +72,8 @@ func findFeature(iface, name string) (bit, blocks int, err error) {
 	return 0, 0, fmt.Errorf("the kernel has no feature %s", name)
 }
 
-// ethtool sends a request made of 32-bit words, followed by room bytes for the reply. It returns the whole buffer.
+// ethtool sends a request made of 32-bit words. The parameter "room" is how many extra bytes to append for the reply.
+// It returns the whole buffer.
 func ethtool(iface string, room int, request ...uint32) ([]byte, error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -59,7 +59,7 @@ func Complete[T any](list func() ([]T, error)) (all []T, err error) {
 	return all, err
 }
 
-// New returns a host with these interfaces, and with addresses by the index of their interface.
+// New returns a Host with the given interfaces and addresses. The address map is keyed by interface index.
 func New(links []netlink.Link, addresses map[int][]netip.Prefix) *Host {
 	h := &Host{Links: links, addresses: addresses, byIndex: map[int]netlink.Link{}}
 	for _, l := range links {
@@ -156,7 +156,7 @@ func (h *Host) Lowers(l netlink.Link) (lowers []netlink.Link) {
 	return lowers
 }
 
-// Below returns the lowers of an interface, their lowers, and so on. The kernel permits no cycles.
+// Below returns all interfaces that l is stacked on, by applying Lowers recursively. The kernel permits no cycles.
 func (h *Host) Below(l netlink.Link) (below []netlink.Link) {
 	for _, lower := range h.Lowers(l) {
 		below = append(append(below, lower), h.Below(lower)...)

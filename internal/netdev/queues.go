@@ -12,7 +12,7 @@ import (
 const (
 	hashPorts  = 1<<6 | 1<<7 // RXH_L4_B_0_1, RXH_L4_B_2_3
 	rxnfcSize  = 192         // size of struct ethtool_rxnfc
-	rxnfcValue = 8           // offset of its member data
+	rxnfcValue = 8           // offset of that struct's "data" field
 )
 
 // udpFlows maps the names of the UDP flow types in ethtool(8) to their numbers.

@@ -18,7 +18,7 @@ import (
 	"strings"
 )
 
-// List has networks in the order of their addresses. None contains another.
+// List holds networks, sorted by address. No network in the list contains another.
 type List []netip.Prefix
 
 // Parse reads a list in the forms in which block lists are published. Each line begins with a network or an address, and
@@ -31,10 +31,12 @@ func Parse(text []byte) (List, error) {
 		if p.Addr().Is4In6() {
 			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 		}
-		if err != nil || !p.IsValid() { // the error omits the text, because the file could be any other, such as a key
+		// The error does not quote the line, because the configured path might point at a secret, such as a key file.
+		if err != nil || !p.IsValid() {
 			return nil, fmt.Errorf("line %d is not an address or a network such as 10.0.0.0/8", number)
 		}
-		if beginsWithAddress(rest) { // a range or a netmask, whose first column alone would be too narrow
+		// Reject a range, or an address with a netmask. Using only the first column would cover too few addresses.
+		if beginsWithAddress(rest) {
 			return nil, fmt.Errorf("line %d has two addresses; write one network on each line, such as 10.0.0.0/8", number)
 		}
 		all = append(all, p.Masked())
@@ -100,7 +102,8 @@ func parseNetwork(line string) (netip.Prefix, error) {
 	return netip.ParsePrefix(line)
 }
 
-// Of returns the list of some networks without bits beyond their masks. It takes over the slice.
+// Of builds a List by sorting the networks and dropping those that lie within another. The prefixes must already be
+// masked (see netip.Prefix.Masked). Of modifies and reuses the slice.
 func Of(all []netip.Prefix) List {
 	slices.SortFunc(all, func(a, b netip.Prefix) int { return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits()) })
 	kept := all[:0]
@@ -112,7 +115,7 @@ func Of(all []netip.Prefix) List {
 	return kept
 }
 
-// Contains reports whether one of the networks has an address, which must not be IPv4 mapped into IPv6.
+// Contains reports whether any of the networks contains the address, which must not be an IPv4-mapped IPv6 address.
 func (l List) Contains(a netip.Addr) bool {
 	i, found := slices.BinarySearchFunc(l, a, func(p netip.Prefix, a netip.Addr) int { return p.Addr().Compare(a) })
 	return found || i > 0 && l[i-1].Contains(a)
@@ -129,7 +132,7 @@ func (l List) Overlapping(p netip.Prefix) (netip.Prefix, bool) {
 	return netip.Prefix{}, false
 }
 
-// Files parses each of some files once. It is not for concurrent use.
+// Files parses list files on demand, and caches the results. It is not for concurrent use.
 type Files struct {
 	Contents map[string][]byte // by name
 	parsed   map[string]List
@@ -161,7 +164,8 @@ type Union struct {
 	digest [sha256.Size]byte
 }
 
-// Of returns the union of the named files. That is u if their contents are the same, because a million lines take a second.
+// Of returns the union of the networks in the named files. If the contents have not changed since u was built, it just
+// returns u, because parsing a million lines takes a second.
 func (u Union) Of(names []string, contents map[string][]byte) (Union, error) {
 	h := sha256.New()
 	for _, name := range names {

@@ -1,5 +1,5 @@
-// Package poison overwrites recycled memory in tests, so that a holder of a stale slice reads
-// wrong bytes at once, instead of those of another request in rare cases.
+// Package poison overwrites recycled memory in tests. Code that holds on to a stale slice then reads garbage every
+// time, instead of occasionally reading another request's data.
 package poison
 
 // Enabled makes Bytes overwrite memory. Tests set it before they start any goroutine.

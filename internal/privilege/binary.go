@@ -79,13 +79,13 @@ func resolveSafely(path string) (string, error) {
 		if len(left) == 0 {
 			return way, nil
 		}
-		way, left = filepath.Join(way, left[0]), left[1:] // way has no links, so .. is its parent
+		// The path so far contains no symbolic links, so Join resolves ".." correctly.
+		way, left = filepath.Join(way, left[0]), left[1:]
 	}
 }
 
-// checkOwner rejects a file that another user than root and the user of lbd can change. In
-// a sticky directory such as /tmp, others can add files, but cannot replace files of other
-// users.
+// checkOwner rejects a file that anyone other than root or lbd's user can change. In a sticky directory such as /tmp,
+// others can add files, but cannot replace files of other users.
 func checkOwner(path string, info fs.FileInfo) error {
 	s, ok := info.Sys().(*syscall.Stat_t)
 	switch {

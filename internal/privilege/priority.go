@@ -47,5 +47,5 @@ func niceOf(thread int) int {
 	if err != nil {
 		return 0
 	}
-	return 20 - priority // the system call avoids negative results
+	return 20 - priority // the raw system call returns 20 - nice, to avoid negative results
 }

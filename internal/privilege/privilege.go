@@ -22,9 +22,9 @@ import (
 // Start starts a command without ambient capabilities and without a way to gain privileges. If prepare is set, it runs
 // first on the thread whose attributes the new process inherits.
 //
-// If as is not nil, the process runs as that user, and cmd.SysProcAttr must be set. A trusted binary (see OpenBinary)
-// receives the user in the --user flag (see UserFlag), and runs as root until it calls Drop. For any other binary, the
-// user changes before execve(2).
+// If the parameter "as" is not nil, the process runs as that user, and cmd.SysProcAttr must be set. A trusted binary
+// (see OpenBinary) receives the user in the --user flag (see UserFlag), and runs as root until it calls Drop. For any
+// other binary, the user changes before execve(2).
 func Start(cmd *exec.Cmd, trusted bool, as *User, prepare func()) error {
 	switch {
 	case as == nil:
@@ -63,7 +63,8 @@ func hasCapabilities() (bool, error) {
 // clearCapabilities empties this thread's capability sets. Even with no_new_privs, a child gets any file capability
 // (setcap) of its binary that its parent also holds.
 func clearCapabilities() error {
-	if has, err := hasCapabilities(); !has { // a unit without capabilities may deny capset
+	// Skip capset if there is nothing to clear, because a systemd unit without capabilities may forbid the call.
+	if has, err := hasCapabilities(); !has {
 		return err
 	}
 	var none [2]unix.CapUserData
@@ -85,7 +86,8 @@ func Drop(to User) error {
 	return nil
 }
 
-// become uses package syscall, which changes all threads, with and without cgo.
+// become switches the whole process to the user u. It uses package syscall, whose calls change all threads, with or
+// without cgo.
 func become(u User) error {
 	if err := errors.Join(syscall.Setgroups(u.groupList()), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
 		return err
@@ -103,7 +105,8 @@ func CanBecome(u User) bool {
 	// Test with the filesystem IDs: changing them needs the same permissions, but does not let the user signal this
 	// process.
 	return onDisposableThread(func() error {
-		_, _ = unix.Setfsgid(int(u.GID)), unix.Setfsuid(int(u.UID)) // only the next call shows the result
+		// These calls do not report failure, so read the IDs back to see whether they have changed.
+		_, _ = unix.Setfsgid(int(u.GID)), unix.Setfsuid(int(u.UID))
 		gid, _ := unix.SetfsgidRetGid(-1)
 		uid, _ := unix.SetfsuidRetUid(-1)
 		if uint32(uid) != u.UID || uint32(gid) != u.GID {
@@ -125,7 +128,8 @@ func onDisposableThread(f func() error) error {
 			done <- f()
 			return
 		}
-		defer runtime.UnlockOSThread() // the main thread cannot end; while it is locked, f gets another one
+		// This is the main thread, which cannot exit. Keep it locked while trying again, so that f gets another thread.
+		defer runtime.UnlockOSThread()
 		done <- onDisposableThread(f)
 	}()
 	return <-done

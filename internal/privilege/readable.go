@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// As runs f with the effective IDs and the groups of a user; nil is the user of this process. The kernel then grants f
+// As runs f with the effective IDs and the groups of u, or of this process's user if u is nil. The kernel then grants f
 // what it would grant that user, so ACLs count too. Goroutines that f starts do not have these IDs.
 func As(u *User, f func() error) error {
 	if u == nil {

@@ -81,8 +81,8 @@ func (u User) groupList() (list []int) {
 	return list
 }
 
-// UserFlag defines the flag by which Start passes the argument of Drop. The binary must print its
-// flags for -h.
+// UserFlag defines the --user flag, through which Start tells the child which user to pass to Drop. The binary must
+// print its flags for -h.
 func UserFlag(flags *flag.FlagSet, u *User) { flags.Var(u, "user", "`UID:GID` to change to") }
 
 // Lookup returns a user of the host by its name or its uid.

@@ -47,7 +47,7 @@ var (
 	errBadProxyHeader = errors.New("the PROXY header is not valid")
 )
 
-// Read parses p. When the header is complete, rest are the bytes behind it.
+// Read parses p. When the header is complete, the result "rest" holds the bytes that follow it.
 func (h *Header) Read(p []byte) (rest []byte, whole bool, err error) {
 	for h.skipBytes == 0 {
 		if len(p) == 0 {
@@ -158,7 +158,7 @@ func (h *Header) parseV2Addresses() (whole bool, err error) {
 	return h.skipBytes == 0, nil
 }
 
-// AppendV1 appends a version 1 header, which has no place for the facts of TLS. It treats the addresses as Append does.
+// AppendV1 appends a version 1 header, which cannot carry TLS details. It treats the addresses as Append does.
 func AppendV1(b []byte, source, destination netip.AddrPort) []byte {
 	from, to, kind := source.Addr().Unmap(), destination.Addr().Unmap(), "TCP4"
 	if !from.IsValid() || !to.IsValid() {
@@ -167,7 +167,8 @@ func AppendV1(b []byte, source, destination netip.AddrPort) []byte {
 	if from.Is6() || to.Is6() {
 		from, to, kind = netip.AddrFrom16(from.As16()), netip.AddrFrom16(to.As16()), "TCP6"
 	}
-	// The specification permits no dots in an IPv6 address, which String writes for a mapped one.
+	// Addr.String writes an IPv4-mapped address as ::ffff:192.0.2.1, but the specification allows no dots in an IPv6
+	// address.
 	text := func(a netip.Addr) string {
 		if a.Is4In6() {
 			return a.StringExpanded()

@@ -40,8 +40,8 @@ type Key struct {
 	Hash   siphash.Key
 }
 
-// NewKey derives the key from a secret that all nodes share. Its number depends on the secret,
-// so that IDs of an earlier secret usually stay readable beside those of a new one.
+// NewKey derives the key from a secret that all nodes share. Key.Number is derived from the secret too. After a
+// rotation, the old and new keys therefore usually have different numbers, so the IDs of both can still be decoded.
 func NewKey(secret []byte) Key {
 	b := derive(secret, "lb connection ids", 17)
 	return Key{Number: b[16] % keys, Hash: siphash.NewKey([16]byte(b[:16]))}
@@ -89,8 +89,8 @@ func (k Key) mask(id [Len]byte) uint64 {
 	return k.Hash.Sum(id[:NonceLen]) & (1<<maskedBits - 1)
 }
 
-// Target returns the target that an ID names. An ID of another origin yields a random one;
-// false: another key made the ID.
+// Target decodes the node and socket in an ID. It reports false if the ID carries a different key number. IDs are not
+// authenticated, so an ID that this key did not create may still report true, with a random target.
 func (k Key) Target(id [Len]byte) (Target, bool) {
 	masked := binary.LittleEndian.Uint64(id[4:])>>24 ^ k.mask(id)
 	return Target{Node: uint32(masked >> 16), Socket: uint16(masked)}, id[0]>>5 == k.Number

@@ -52,7 +52,8 @@ func (m mark) compare(e steering.Epoch) int {
 }
 
 // Publish replaces this node's record. pinned lists the node's connections whose rows it no longer owns according to
-// epochs, as found by a scan that started at began. After an error the previous record stays in effect.
+// the given epochs. The last argument is the start time of the scan that found these connections. After an error the
+// previous record stays in effect.
 func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []steering.PinnedFlow, began time.Time) error {
 	if len(epochs) == 0 {
 		return nil
@@ -60,7 +61,9 @@ func (l *Ledger) Publish(g gossip.Transport, epochs []steering.Epoch, pinned []s
 	keys, excess := l.choose(epochs, pinned)
 	before := l.records[l.self].keys
 	if len(keys) > 0 && began.Sub(l.published) < shrinkEvery && !slices.ContainsFunc(keys, func(k uint64) bool { return !has(before, k) }) {
-		keys = before // an ended flow does no harm, and each change costs every member a transfer
+		// No flows were added, so keep the old list for now. Listing an ended flow does no harm, whereas each change
+		// has to be sent to every member.
+		keys = before
 	}
 	r := record{Knows: mark{epochs[0].Counter, epochs[0].Origin}, Flows: manifest{digestOf(keys), len(excess)}, keys: keys}
 	for _, e := range earlier(epochs) {
@@ -114,7 +117,9 @@ func (l *Ledger) limit(members int) int {
 		free -= len(r.keys)
 	}
 	own, known := l.records[l.self]
-	if known { // otherwise the free room includes the flows of the previous supervisor
+	// After a restart this node has no record yet, so the flows that its previous supervisor published count as free
+	// room. The room is then not divided, so that they can all be published again.
+	if known {
 		free /= max(1, members)
 	}
 	return min(len(own.keys)+max(0, free), NodeFlows)
@@ -132,7 +137,8 @@ func (r record) publish(g gossip.Transport) error {
 		return err
 	}
 	needs := needsTopic
-	needs.Lazy = len(r.keys) == 0 // every member publishes a record after each epoch
+	// All members publish a record after each new epoch, so let the records without flows spread slowly.
+	needs.Lazy = len(r.keys) == 0
 	return needs.Publish(g, r)
 }
 

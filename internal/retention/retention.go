@@ -120,8 +120,8 @@ func lastListings(epochs []steering.Epoch, gone func(steering.Member) bool) map[
 	return digests
 }
 
-// Awaits reports whether a member may have connections that the current epoch has moved, and whose
-// flows have not arrived. It is false after FreshFor, because a member without a supervisor publishes nothing.
+// Awaits reports whether this node is still waiting for the pinned flows of a member whose rows the current epoch may
+// have moved. It gives up after FreshFor, because a member without a supervisor never publishes them.
 func (l *Ledger) Awaits(now time.Time) bool {
 	if len(l.epochs) == 0 || len(l.epochs[0].Members) < 2 || now.Sub(l.changed) >= FreshFor {
 		return false

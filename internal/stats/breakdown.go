@@ -30,7 +30,8 @@ type Breakdown struct {
 // Series counts the requests of one route or host.
 type Series struct {
 	Name string `json:"name"`
-	// Total when it was created; distinguishes it from a removed series of the same name.
+	// Began is the value of Breakdown.Total when this series was created. It distinguishes the series from an earlier
+	// one with the same name that was removed.
 	Began   uint64                        `json:"began"`
 	Used    int64                         `json:"used"` // Unix time at which it last grew
 	Classes [len(CodeClasses)]uint64      `json:"classes"`
@@ -72,7 +73,7 @@ func (b Breakdown) find(name string) (int, bool) {
 	return slices.BinarySearchFunc(b.Series, name, func(s Series, name string) int { return cmp.Compare(s.Name, name) })
 }
 
-// Since returns the counts that were added to b after the earlier state then.
+// Since returns the counts that were added to b since the given earlier snapshot.
 func (b Breakdown) Since(then Breakdown) (more []Series) {
 	for _, s := range b.Series {
 		if i, ok := then.find(s.Name); ok && then.Series[i].Began == s.Began {
@@ -85,9 +86,9 @@ func (b Breakdown) Since(then Breakdown) (more []Series) {
 	return more
 }
 
-// Plus returns b with the counts in more added, keeping at most limit series besides Other. It reorders more. New
-// names, busiest first, take any free room and then replace idle series. Whatever does not fit is counted as Other, so
-// a name's counter never decreases.
+// Plus returns b with the given series added, and reorders their slice. limit bounds the number of series besides
+// Other. New names, busiest first, take any free room and then replace idle series. Whatever does not fit is counted as
+// Other, so a name's counter never decreases.
 func (b Breakdown) Plus(more []Series, limit int, now time.Time) Breakdown {
 	if len(more) == 0 {
 		return b

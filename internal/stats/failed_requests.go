@@ -75,7 +75,7 @@ var grpcNames = [...]string{"OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "D
 
 const grpcUnknown = 2
 
-// ParseGRPCCode reads the field grpc-status. Like gRPC's clients, it takes an undefined value for UNKNOWN.
+// ParseGRPCCode parses a grpc-status value. Like gRPC clients, it treats an undefined value as UNKNOWN.
 func ParseGRPCCode(field string) GRPCCode {
 	code, err := strconv.Atoi(cmp.Or(field, "0"))
 	if err != nil || code < 0 || code >= len(grpcNames) {

@@ -67,8 +67,8 @@ func (o *Outcomes) add(more *Outcomes) {
 	}
 }
 
-// MaxCanaryOutcomes bounds the releases whose outcomes a process keeps. Beyond it, the process
-// drops them all, and the current steps count their requests again.
+// MaxCanaryOutcomes bounds the number of canaries whose outcomes a process keeps. Beyond that, the process discards all
+// outcomes, so each running canary's current step starts counting its requests from zero.
 const MaxCanaryOutcomes = 64
 
 // AddCanary adds to the outcomes of a canary.

@@ -8,8 +8,8 @@ import (
 	"github.com/cirque-lb/lb"
 )
 
-// Sample is one metric value, cumulative since its worker began unless Gauge.
-// The name is the Prometheus name; Labels are name, value, name, value…
+// Sample is one metric value. Unless Gauge is set, the value is cumulative since the worker started. Name is the
+// Prometheus metric name, and Labels holds alternating label names and values.
 type Sample struct {
 	Name    string   `json:"n"`
 	Labels  []string `json:"l,omitempty"`
@@ -90,7 +90,7 @@ func (l *BackendLoad) Add(o BackendLoad) {
 	}
 }
 
-// Since returns the load that was added after the earlier state then.
+// Since returns the load that was added since the given earlier snapshot.
 func (l BackendLoad) Since(then BackendLoad) BackendLoad {
 	l.Requests, l.Failures = l.Requests-min(l.Requests, then.Requests), l.Failures-min(l.Failures, then.Failures)
 	l.Latency, l.Reasons = l.Latency.Since(then.Latency), maps.Clone(l.Reasons)
@@ -111,7 +111,8 @@ type Timing struct {
 // default timeout is 60 s.
 var TimingBounds = [...]float64{.00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 
-// Add returns the sum of both. It drops o if a version with other bounds wrote it.
+// Add returns the sum of t and o. It ignores o if o has a different number of buckets, because it then comes from
+// another version of lbd.
 func (t *Timing) Add(o *Timing) *Timing {
 	switch {
 	case t == nil:
@@ -126,7 +127,7 @@ func (t *Timing) Add(o *Timing) *Timing {
 	return sum
 }
 
-// Since returns the times that were added to t after the earlier state then. Both may be nil.
+// Since returns the times that were added to t since the given earlier snapshot. Both may be nil.
 func (t *Timing) Since(then *Timing) *Timing {
 	if t == nil || then == nil || len(t.Counts) != len(then.Counts) {
 		return t

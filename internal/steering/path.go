@@ -14,7 +14,7 @@ type BackendPath struct {
 	Backend netip.AddrPort // as in the pool; packets keep the port of the VIP
 }
 
-// Replied returns the detail of a probe that the backend has replied to.
+// Replied returns the detail text for a successful probe, such as "192.0.2.1 replies by gue".
 func (p BackendPath) Replied() string { return p.VIP.Addr.String() + " replies by " + p.Forward }
 
 // pathPrefix starts the pool name in a path's ID. It cannot collide with a real pool, because pool names contain no

@@ -99,7 +99,7 @@ func (s *Sender) Send(lines []byte) (lost int, err error) {
 	return bytes.Count(lines, []byte("\n")), s.failure
 }
 
-// attempt returns the lines that it has not sent completely.
+// attempt tries once to send the lines, and returns those that were not sent completely.
 func (s *Sender) attempt(lines []byte) (rest []byte, err error) {
 	if s.conn != nil && s.isStream && s.isClosedByServer() {
 		s.Close()
@@ -115,7 +115,7 @@ func (s *Sender) attempt(lines []byte) (rest []byte, err error) {
 		lines, err = s.write(header, lines)
 	}
 	if err != nil {
-		s.Close() // the next line must not continue a part of this one
+		s.Close() // a line may be half written, so the next one needs a new connection
 	}
 	return lines, err
 }

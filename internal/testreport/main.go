@@ -28,7 +28,7 @@ func main() {
 	}
 }
 
-// run executes the command. list is the file of accepted skips; "": all are accepted.
+// run executes the command. list names the file of accepted skips. If it is empty, all skips are accepted.
 func run(out io.Writer, list string, command []string) error {
 	if len(command) == 0 {
 		return errors.New("usage: testreport [-skips FILE] go test -json PACKAGES")

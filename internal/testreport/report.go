@@ -145,7 +145,7 @@ func (p *results) failures() (n int) {
 	return max(1, n)
 }
 
-// cutResult splits the output of a test at the line with its result; "": the test did not end.
+// cutResult splits a test's output at its result line. result is "" if the test did not finish.
 func cutResult(lines []string) (before []string, result string, after []string) {
 	for i, line := range slices.Backward(lines) {
 		word, _, _ := strings.Cut(strings.TrimSpace(line), ": ")

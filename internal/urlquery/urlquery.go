@@ -18,8 +18,8 @@ type Parameter struct {
 	Name, Value string // before and after the first "="
 }
 
-// Parameters returns the parts of a query between "&", also the empty ones. With semicolons, ";" separates them too, as
-// for some backends (HTML 4.01, appendix B.2.2).
+// Parameters splits a query at "&" and yields each part, including empty ones. If the second argument is true, it also
+// splits at ";", as some backends do (HTML 4.01, appendix B.2.2).
 func Parameters(query string, semicolons bool) iter.Seq[Parameter] {
 	return func(yield func(Parameter) bool) {
 		separators := "&"
@@ -40,8 +40,9 @@ func Parameters(query string, semicolons bool) iter.Seq[Parameter] {
 	}
 }
 
-// HasName reports whether some backends read the parameter under a decoded name, and whether all do. PHP ignores spaces
-// before a name. It does not allocate.
+// HasName compares the parameter's decoded name with name, without allocating. The first result says whether at least
+// some backends would see a match, and the second whether all would. The two can differ because PHP ignores leading
+// spaces: only some backends read "+a" as "a".
 func (p Parameter) HasName(name string) (some, all bool) {
 	matched, padded := 0, false
 	for text := p.Name; text != ""; {
@@ -62,7 +63,8 @@ func (p Parameter) HasName(name string) (some, all bool) {
 // Decode decodes a name or a value. It allocates only if the text has a "%" or a "+".
 func Decode(text string) string { return DecodeIn(nil, text) }
 
-// DecodeIn is Decode without an allocation if the text fits into memory. The result is valid until that is overwritten.
+// DecodeIn is like Decode, but decodes into the given buffer, and allocates only if the buffer is too small. The result
+// is valid until the buffer is overwritten.
 func DecodeIn(memory []byte, text string) string {
 	if !strings.Contains(text, "%") && !strings.Contains(text, "+") {
 		return text

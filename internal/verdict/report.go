@@ -52,8 +52,8 @@ type Change struct {
 	Step int    `json:"step"` // how many steps ago the change took effect
 }
 
-// Edit describes how a configuration change affects one route. An Edit counts the requests before and after the change
-// itself. The time bands in Counts are too coarse for that, because the change falls in the middle of a band.
+// Edit describes how a configuration change affects one route. An Edit keeps its own counts of the requests before and
+// after the change. The time bands in Counts are too coarse for that, because the change falls in the middle of a band.
 type Edit struct {
 	Change
 	Elapsed      time.Duration `json:"elapsed"`            // how far into its step the change took effect

@@ -1,5 +1,4 @@
-// Package words keeps messages such as "1 workers" from operators. It formats counts and lists alike for lbd and
-// lbctl:
+// Package words formats plurals and lists for the messages of lbd and lbctl:
 //
 //	words.Plural(2, "worker") // "2 workers"
 package words
@@ -23,7 +22,8 @@ func Plural(n int, noun string) string {
 // MaxNamed bounds the names in one message.
 const MaxNamed = 5
 
-// SomeOf sorts the names in place, and returns the first MaxNamed and the number of the others.
+// SomeOf sorts the names in place and joins them with commas. It lists at most MaxNamed, as in "a, b, c, d, e and 2
+// more".
 func SomeOf(names []string) string {
 	slices.Sort(names)
 	if len(names) <= MaxNamed {
@@ -32,7 +32,8 @@ func SomeOf(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:MaxNamed], ", "), len(names)-MaxNamed)
 }
 
-// Coverage describes a sum of nodes for the end of a headline, or returns "" for a single node.
+// Coverage returns a headline suffix that says which nodes a total covers, such as " on 2 nodes, without edge-3". It
+// returns "" if there is only one node and none is missing.
 func Coverage(summed, missing []string) string {
 	switch {
 	case len(missing) > 0:

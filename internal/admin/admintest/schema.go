@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// Conforms lists how a JSON document differs from a schema: as much of JSON
-// Schema as package admin uses. References are looked up from root.
+// Conforms lists the ways in which a JSON document violates a schema. It supports only the parts of JSON Schema that
+// package admin uses. References ($ref) are resolved in the schema `root`.
 func Conforms(root, schema map[string]any, doc []byte) []string {
 	var v any
 	if err := json.Unmarshal(doc, &v); err != nil {

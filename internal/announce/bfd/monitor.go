@@ -180,7 +180,9 @@ func (l *Link) runSession(conn *net.UDPConn) {
 			if errors.Is(err, unix.ECONNREFUSED) {
 				l.setError(errRefused)
 			} else if err != nil {
-				stale = p.State != Up // only a running session detects a failure
+				// After a send error, replace the socket unless the session is up. A session that is up must keep
+				// running, so that its timers can detect the failure.
+				stale = p.State != Up
 			}
 		}
 		if changed {

@@ -78,7 +78,8 @@ func (m *Monitor) read(k receiverKey, r *receiver) {
 		if l := m.link(from.Addr()); l != nil && l.key() == k {
 			select {
 			case l.packets <- p:
-			default: // the session does not run, or gets more packets than any peer may send
+			// Drop the packet if the queue is full. Either the session is not running, or the peer is sending too fast.
+			default:
 			}
 		}
 	}

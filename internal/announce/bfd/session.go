@@ -22,8 +22,8 @@ type Timers struct {
 
 // Intervals of control packets in the other states.
 const (
-	slowInterval = time.Second     // while a session is not up, RFC 5880 permits no less
-	idleInterval = 5 * time.Second // while a successor starts
+	slowInterval = time.Second     // the shortest interval that RFC 5880 permits while a session is not up
+	idleInterval = 5 * time.Second // used during a handover, while the next process starts
 	pollTimeout  = 10 * slowInterval
 )
 

@@ -58,7 +58,7 @@ func (p *peer) terms(local netip.Addr) Terms {
 	for _, text := range p.config.Communities {
 		var c []uint32
 		for part := range strings.SplitSeq(text, ":") {
-			n, _ := strconv.ParseUint(part, 10, 32) // the configuration is valid
+			n, _ := strconv.ParseUint(part, 10, 32) // cannot fail, because the configuration was validated
 			c = append(c, uint32(n))
 		}
 		t.Communities = append(t.Communities, c)

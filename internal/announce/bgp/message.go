@@ -10,7 +10,7 @@ import (
 // prefixesPerUpdate keeps an UPDATE below 4096 bytes, whichever attributes the configuration adds.
 const (
 	prefixesPerUpdate = 150
-	transitionAS      = 23456 // stands for a longer AS number (RFC 6793)
+	transitionAS      = 23456 // sent in place of an AS number that does not fit into 2 bytes (RFC 6793)
 	localPreference   = 100   // required within an AS
 )
 

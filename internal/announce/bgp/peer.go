@@ -107,7 +107,7 @@ func (p *peer) reason() uint8 {
 	return p.why
 }
 
-// run connects until the peer ends.
+// run connects to the router, and reconnects after each failure, until the peer is ended.
 func (p *peer) run(h *Handover, after <-chan struct{}) {
 	defer close(p.done)
 	defer func() { p.handover.Peer = p.address() }()
@@ -248,13 +248,13 @@ func (p *peer) runSession(conn *net.TCPConn, s *Session) error {
 			return p.finish(conn, s, in)
 		}
 		if err != nil {
-			_ = write(conn, s, closeTimeout) // the notification
+			_ = write(conn, s, closeTimeout) // try to send the notification that explains the error
 			return err
 		}
 	}
 }
 
-// followBFD ends a session if BFD was up and is down.
+// followBFD closes the BGP session if BFD has gone from up to down. It reports whether BFD is up now.
 func (p *peer) followBFD(s *Session, wasUp bool) (isUp bool, err error) {
 	state := p.bfdState()
 	if wasUp && state == bfd.Down {

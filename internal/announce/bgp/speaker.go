@@ -128,7 +128,7 @@ func (s *Speaker) all() (all []*peer) {
 // Bounds of the waits for routers.
 const (
 	withdrawTimeout = 2 * time.Second
-	withdrawGrace   = time.Second // for the router to change its forwarding table
+	withdrawGrace   = time.Second // time for the router to update its forwarding table
 	pauseTimeout    = time.Second
 	pollEvery       = 10 * time.Millisecond
 )

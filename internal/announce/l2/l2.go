@@ -203,7 +203,8 @@ func (a *Announcer) handle(r received) {
 		if a.noteTwin(r.on, r.mac) {
 			a.refresh()
 		}
-	case !slices.Contains(a.homes(r.vip), r.on): // in that network, the address is not this VIP
+	// Ignore a message from a link on which this VIP is not announced. In that network, the same address is not ours.
+	case !slices.Contains(a.homes(r.vip), r.on):
 	case !r.asks:
 		a.claims.hear(r.message, time.Now())
 	case slices.Contains(a.claims.replying(), r.vip):

@@ -101,7 +101,8 @@ func (l *link) sharesLAN(earlier *link) bool {
 // links in one LAN.
 func (y *layout) noteTwin(on *link, from net.HardwareAddr) bool {
 	sender := slices.IndexFunc(y.links, func(l *link) bool { return l != on && slices.Equal(l.mac, from) })
-	if sender < 0 || slices.Equal(on.mac, from) { // VLANs have the address of their parent
+	// A frame with this link's own MAC address proves nothing, because VLANs share their parent interface's address.
+	if sender < 0 || slices.Equal(on.mac, from) {
 		return false
 	}
 	receiver := slices.Index(y.links, on)

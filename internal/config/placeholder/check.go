@@ -89,9 +89,9 @@ func candidates(name string, groups []string) []string {
 // returns "". keyed lists the headers in the key of the route's cache. after is set if the filter comes after the
 // cache.
 //
-// The cache builds its key from the request as the earlier filters leave it. So a host or path that they set is in the
-// key, but a header is only if keyed lists it. Filters after the cache run only for fetches, whose responses all
-// clients share.
+// The cache builds its key after the earlier filters have changed the request. So a host or path that those filters set
+// is part of the key, whereas a header that they set is part of it only if keyed lists the header. Filters after the
+// cache run only when the cache fetches from a backend, and all clients share the fetched response.
 func (t *Template) CacheProblem(keyed []string, after bool) (problem, hint string) {
 	use := t.Use
 	inKey := slices.ContainsFunc(keyed, func(name string) bool { return strings.EqualFold(name, use.Field) })

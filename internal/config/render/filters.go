@@ -118,7 +118,8 @@ func (w *writer) reference(indent, place string, f l7.Filter) {
 	w.filters[id] = f
 }
 
-// functionName returns the name of the last function of a filter, such as main.checkToken.
+// functionName returns the Go name, such as main.checkToken, of the function in the last field that f sets. The field
+// Movable does not count.
 func functionName(f l7.Filter) string {
 	name := "func"
 	for field, v := range reflect.ValueOf(f).Fields() {

@@ -36,7 +36,7 @@ type Document struct {
 // the values that cannot be written as text. The parser finds all other errors.
 func Config(c *public.Config, build string) (*Document, error) {
 	w := newWriter()
-	w.line("", "Config", "") // for the signature
+	w.line("", "Config", "") // reserve the first line for the signature
 	w.line("", "Config", "") // a blank line keeps the signature out of the first section, which cluster nodes compare
 	w.fields("", "Config", reflect.ValueOf(*c))
 	if w.errs != nil {
@@ -81,7 +81,7 @@ type writer struct {
 	Document
 	errs   config.Errors
 	layout hash.Hash                 // hashes the positions of the program's filters
-	counts map[[sha256.Size]byte]int // filters so far, by the digest of their owner
+	counts map[[sha256.Size]byte]int // filters written so far, per route or listener digest
 	seen   map[sharedFunc]bool
 
 	pool      string // the name of the pool that is being written

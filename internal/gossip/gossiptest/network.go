@@ -30,7 +30,8 @@ type Network struct {
 
 type view map[string]map[string]gossip.Record // by member and name
 
-// Published returns the bytes of all records that have changed.
+// Published returns the total size in bytes of the records written so far. Rewriting an unchanged record does not
+// count.
 func (n *Network) Published() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -68,7 +69,7 @@ func (m Member) Publish(name string, body []byte, _ bool) error {
 	return nil
 }
 
-// Inject replaces a record of any member as this node has it; nil removes it.
+// Inject replaces this node's copy of any member's record. A nil body removes the copy.
 func (m Member) Inject(member, name string, body []byte) {
 	m.network.mu.Lock()
 	defer m.network.mu.Unlock()
@@ -83,7 +84,7 @@ func (m Member) Inject(member, name string, body []byte) {
 	m.network.published += len(body)
 }
 
-// Body returns a record of any member as this node has it, or nil.
+// Body returns this node's copy of any member's record, or nil.
 func (m Member) Body(member, name string) []byte {
 	m.network.mu.Lock()
 	defer m.network.mu.Unlock()
