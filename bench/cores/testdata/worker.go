@@ -54,7 +54,7 @@ func publish(path string, value any) {
 	os.Rename(path+".new", path)
 }
 
-// access is that of count.go.
+// access is a copy of the type in bench/cores/count.go, which reads these records as JSON.
 type access struct {
 	Line, Thread, Site string
 	Kind               byte
