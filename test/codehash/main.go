@@ -12,8 +12,12 @@ import (
 	"io"
 	"log"
 	"os"
+	"regexp"
 	"strings"
 )
+
+// directive matches the comments that the go command or the compiler acts on. Cirque does not use cgo.
+var directive = regexp.MustCompile(`^(//go:|//\s*\+build|/[/*]line )`)
 
 func main() {
 	hash, entries := sha256.New(), bufio.NewScanner(os.Stdin)
@@ -48,7 +52,7 @@ func writeTokens(w io.Writer, path string) error {
 		if kind == token.EOF {
 			return errs.Err()
 		}
-		if kind != token.COMMENT || strings.HasPrefix(text, "//go:") {
+		if kind != token.COMMENT || directive.MatchString(text) {
 			fmt.Fprintf(w, "%s %q\n", kind, text)
 		}
 	}

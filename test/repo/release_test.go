@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -31,6 +32,7 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 		{"a change of the product is committed meanwhile", lists + "echo var x int >>main.go; git commit -qam later", false},
 		{"a comment is committed meanwhile", lists + "echo // why >>main.go; git commit -qam later", true},
 		{"a directive is committed meanwhile", lists + "echo //go:build never >>main.go; git commit -qam later", false},
+		{"an old form of directive is committed meanwhile", lists + "echo // +build never >>main.go; git commit -qam later", false},
 		{"a string that looks like a comment changes meanwhile", lists + "sed -i s/old/new/ main.go; git commit -qam later", false},
 		{"a BPF object is committed meanwhile", lists + "echo >>xdp.o; git commit -qam later", false},
 		{"a change of a suite is committed meanwhile", lists + "echo >>test/suite; git commit -qam later", true},
@@ -57,5 +59,27 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 				t.Errorf("test/release: %v\n%s", err, out)
 			}
 		})
+	}
+}
+
+// A change to such a file would alter the programs, and yet leave the recorded results valid.
+func TestTheProgramsContainNoFileThatAReleaseIgnores(t *testing.T) {
+	t.Parallel()
+	script, err := os.ReadFile("test/release")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, pattern, _ := strings.Cut(string(script), "not_product=$'")
+	pattern, _, _ = strings.Cut(pattern, "'")
+	ignored := regexp.MustCompile(strings.ReplaceAll(pattern, `\\`, `\`))
+	const format = `{{range .GoFiles}}{{$.ImportPath}}/{{.}} {{end}}{{range .EmbedFiles}}{{$.ImportPath}}/{{.}} {{end}}`
+	files, err := exec.Command("go", "list", "-deps", "-f", format, "./cmd/...").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for file := range strings.FieldsSeq(string(files)) {
+		if path, isOurs := strings.CutPrefix(file, module); isOurs && ignored.MatchString("\t"+path) {
+			t.Errorf("%s is part of a program, but test/release does not count it as part of the product", path)
+		}
 	}
 }
