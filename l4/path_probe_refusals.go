@@ -25,7 +25,8 @@ type refusals struct {
 	swept time.Time
 }
 
-// holds reports whether the path's port is known to be closed, and its turn to be probed has not come yet.
+// holds reports whether to postpone the path's probe. That is the case if its port is one of several closed ports on the
+// same host, and its turn has not come yet.
 func (r *refusals) holds(path steering.BackendPath, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -98,7 +98,9 @@ func (r *Report) routeErrors() (all []api.Problem) {
 		if cause.Backend != "" && !r.failsWithItsPool(cause.BackendID()) {
 			p.PartOf = append(p.PartOf, "backend "+cause.BackendID().String())
 		}
-		if cause.Pool != "" && cause.Reason != "" { // an application's own errors may have a different cause on each route
+		// Group the routes that fail in the same pool for the same reason. An application's own errors have no Reason, and
+		// are not grouped, because they may have a different cause on each route.
+		if cause.Pool != "" && cause.Reason != "" {
 			cause.Route = ""
 			firstWith[cause] = cmp.Or(firstWith[cause], p.Subject)
 			p.PartOf = append(p.PartOf, "pool "+cause.Pool, firstWith[cause])

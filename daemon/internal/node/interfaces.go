@@ -70,7 +70,7 @@ type Certificates interface {
 // node, and takes file contents from Files. Config is the node's own parsed form.
 type Update struct {
 	Generation uint64
-	File       string // what error messages call Document
+	File       string // the name of the configuration file, for error messages
 	Document   []byte
 	Files      map[string][]byte // contents of every file that the configuration names, by path
 	Config     *config.Config

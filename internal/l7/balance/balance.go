@@ -36,8 +36,8 @@ type Candidate struct {
 type Options struct {
 	Monitor *Monitor       // monitors the candidates; used by ewma
 	Counter *atomic.Uint64 // counts the turns, so that other balancers and processes can share the same rotation
-	// InProgress returns what the whole node has in progress at candidate i: TCP connections and tunnels, and for
-	// least_request also all requests. If InProgress is nil, Candidate.Active is used.
+	// InProgress returns the number of TCP connections and tunnels that the whole node has to candidate i. For
+	// least_request, it also counts all requests. If InProgress is nil, Candidate.Active is used.
 	InProgress func(i int) int
 	// MaxLoad bounds each candidate's requests in progress under maglev or ring_hash, as a multiple of the candidate's
 	// fair share. For example, 1.25 allows 25 % above that share. 0 means no bound.

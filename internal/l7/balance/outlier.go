@@ -146,7 +146,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 		}
 		s.backOff(now, firstTrial)
 	}
-	// The caller avoids an unreachable backend anyway, and notices the backend's recovery sooner than a trial would.
+	// Ignore the failure if the backend is already ejected. A policy that compares backends also ignores it if there is no
+	// other backend, or if this one is unreachable. The caller avoids an unreachable backend anyway, and notices its
+	// recovery sooner than a trial would.
 	if s.standing.Load() == ejected || m.policy.compares() && (o.Result == Unreachable || len(m.members) < 2) {
 		return false
 	}
@@ -195,9 +197,9 @@ func (m *Monitor) failed(s *Stats, now time.Duration, o *Outcome) bool {
 	return false
 }
 
-// Reorders reports whether the caller should shuffle the rotation, by making its next pick out of turn with a
-// probability of one half. The result is true once after each repeated failure. For example, suppose good and bad
-// requests alternate in a pool of two. In strict rotation, one backend would get all the bad requests and look broken.
+// Reorders reports whether a backend that had already failed has failed again since the last call. If so, the caller
+// should make its next pick out of turn, with a probability of one half. Otherwise, if good and bad requests alternated in
+// a pool of two, one backend would get all the bad requests and look broken.
 func (m *Monitor) Reorders() bool { return m.reorder.Load() && m.reorder.Swap(false) }
 
 func (m *Monitor) mayEject(now time.Duration) bool {

@@ -233,7 +233,7 @@ func (g *gateway) nextReading(s *l7.Session, q *authState) (*stock.Subrequest, e
 		return nil, err
 	}
 	r.Method, r.Host, r.Target, r.Upgrade, r.Length = "GET", s.Host(), asked, "", 0
-	r.Header = slices.Clone(q.header) // a copy, because the subrequest's header is invalid once it has ended
+	r.Header = slices.Clone(q.header) // a copy, because q.header is needed again after this subrequest has ended
 	replaceFields(&r.Header, otherURLs,
 		l7.Header{{Name: "X-Forwarded-Method", Value: s.Request.Method}, {Name: "X-Forwarded-Uri", Value: uri}})
 	for _, f := range own {

@@ -22,7 +22,7 @@ var ErrMemoryPressure = errors.New("peer is not reading, and kernel TCP memory i
 const (
 	minBlocked         = 32 // fewer stalled connections than this are harmless
 	pressureInterval   = 100 * time.Millisecond
-	stalledAfter       = 100 * time.Millisecond // time without progress from which a peer counts as stalled
+	stalledAfter       = 100 * time.Millisecond // a peer counts as stalled after this long without progress
 	closeAfterModerate = time.Second            // time without progress before a connection is closed
 	closeAfterHigh     = 250 * time.Millisecond // the same, while the kernel is about to drop segments
 	// minClosed is how many connections one check may always close. The check may close a quarter or half of the

@@ -382,11 +382,10 @@ func (c *ServerH2) stillReads() bool {
 }
 
 // shares divides the connection's progress since the last check evenly among the streams that are waiting to send.
-// sentShare is each stream's share of the bytes that all streams have sent. ackedShare is each stream's share of the
-// bytes that the client has read out of the kernel's buffer (newlyAcked).
+// sentShare is each stream's share of the bytes that all streams have sent.
 //
-// That buffer shrinks and grows at random during a download. So ackedShare counts only the part of newlyAcked that
-// exceeds the bytes sent.
+// For ackedShare, it takes the bytes that the client has read out of the kernel's buffer (newlyAcked), and subtracts the
+// bytes sent. Without that subtraction, the random shrinking of the buffer during a download would count as progress.
 func (c *ServerH2) shares() (sentShare, ackedShare int64) {
 	sent, waiting := c.sentByEnded, int64(0)
 	c.sentByEnded = 0
