@@ -10,15 +10,22 @@ import (
 // the pool's latency, and every backend gets its own turns again while that latency is far above its baseline, or
 // while the other backends fail most of their requests too.
 //
-// A slow database behind all backends looks the same as a queue. The pool then behaves like round robin until the
-// baseline has caught up. The baseline stands still while a backend is suspended, because it would otherwise follow the
-// queue that the suspension causes.
+// A slow database behind all backends looks the same as a queue at first. The baseline catches up with it within
+// minutes, but stands still while a backend is suspended, because it would otherwise follow the queue that the suspension
+// causes. During a suspension, the monitor tells the two apart by what happens once every backend gets its turns: a
+// queue then shrinks or keeps growing, whereas the delay of a database stays level. See plateau.
 
 const (
 	// A pool is overloaded when its latency has grown both by overloadFactor and by overloadDelay. For example, with a
 	// baseline of 100 ms, the pool is overloaded above 350 ms.
 	overloadFactor = 3
 	overloadDelay  = 250 * time.Millisecond
+	// During a suspension, the latency must also exceed plateauMargin times the plateau. So if a database has slowed the
+	// pool down to 500 ms, sparing a backend may raise that to 800 ms.
+	plateauMargin = 1.6
+	// During a suspension, an overload lasts until the latency has fallen to this fraction of the threshold. Otherwise a
+	// latency close to the threshold would switch the overload on and off, and no plateau would ever be measured.
+	overloadEnd = 0.5
 	// overloadFailing is the failure rate above which the other backends are no better than a suspended one. With a lower
 	// value, a popular URL that fails everywhere would bring a dead backend back.
 	overloadFailing = 0.75
@@ -43,6 +50,8 @@ type poolLoad struct {
 	usualFailing     float64       // the same fraction over a longer time
 	heldUntil        time.Duration // see overloadHold
 	noEjectionBefore time.Duration
+	plateau          plateau
+	looksQueued      bool // the latency indicates a queue; see judgeLatency
 }
 
 // IsOverloaded reports whether the pool has no room for the requests of a slow or suspended backend.
@@ -62,12 +71,14 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	case o.Latency >= 0 && o.Result != Rejected && !s.isLongPoll(o):
 		isHealthy := m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved()
 		l.addLatency(o.Latency+o.Queued, now, isHealthy)
+		l.plateau.add(o, now, m.suspended > 0 && !l.looksQueued && !m.IsOverloaded())
 	}
+	l.judgeLatency(m.suspended > 0)
 
 	// A request that had its backend to itself was in no queue, however long it took.
 	mayHaveQueued := o.Ahead > 0 || s.Waiting() > 0 || o.Queued > 0
 	restIsFailing := m.suspended > 0 && (l.failing > overloadFailing || now < l.heldUntil)
-	isOverloaded := m.policy.compares() && (mayHaveQueued && l.isHigh(l.recent.value) || restIsFailing)
+	isOverloaded := m.policy.compares() && (mayHaveQueued && l.looksQueued || restIsFailing)
 	if isOverloaded != m.isOverloaded.Load() {
 		m.isOverloaded.Store(isOverloaded)
 	}
@@ -96,7 +107,7 @@ func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (ch
 		return false
 	}
 	changed = m.observeLoad(s, now, &estimate, false)
-	if m.load.isHigh(m.load.recent.value) {
+	if m.load.looksQueued && m.load.isHigh(m.load.recent.value) {
 		m.load.heldUntil = now + overloadHold
 	}
 	return changed
@@ -119,8 +130,22 @@ func (l *poolLoad) addLatency(latency, now time.Duration, isHealthy bool) {
 	l.sampledAt = now
 }
 
-// isHigh reports whether a latency, given as a logarithm, indicates a queue.
-func (l *poolLoad) isHigh(latency float64) bool {
+// isHigh reports whether a latency, given as a logarithm, is far above the baseline.
+func (l *poolLoad) isHigh(latency float64) bool { return durationOf(latency) > l.threshold() }
+
+func (l *poolLoad) threshold() time.Duration {
 	baseline := durationOf(l.baseline.value)
-	return durationOf(latency) > max(overloadFactor*baseline, baseline+overloadDelay)
+	return max(overloadFactor*baseline, baseline+overloadDelay)
+}
+
+// judgeLatency updates looksQueued.
+func (l *poolLoad) judgeLatency(hasSuspended bool) {
+	threshold := l.threshold()
+	if hasSuspended {
+		if l.looksQueued {
+			threshold = time.Duration(overloadEnd * float64(threshold))
+		}
+		threshold = max(threshold, time.Duration(plateauMargin*float64(l.plateau.level)))
+	}
+	l.looksQueued = durationOf(l.recent.value) > threshold
 }

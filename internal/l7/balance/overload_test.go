@@ -91,3 +91,38 @@ func TestASlowBackendIsAnOverloadOnlyIfItIsMostOfThePool(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyALevelLatencyIsAPlateau(t *testing.T) {
+	for name, c := range map[string]struct {
+		growth    float64       // seconds of latency per second
+		sparedFor time.Duration // of the 60 s
+		result    Result
+		want      bool
+	}{
+		"a slow database":                       {want: true},
+		"a queue at 105 % load":                 {growth: 0.05},
+		"a queue that outlasts the clients":     {result: Abandoned},
+		"a queue that the monitor keeps short":  {sparedFor: time.Minute},
+		"a queue that may still be draining":    {sparedFor: 40 * time.Second},
+		"a delay that has outlasted that queue": {sparedFor: 20 * time.Second, want: true},
+	} {
+		var p plateau
+		for now := time.Duration(0); now < time.Minute; now += 10 * time.Millisecond {
+			latency := 500*time.Millisecond + time.Duration(c.growth*float64(now))
+			p.add(&Outcome{Result: c.result, Latency: latency}, now, now < c.sparedFor)
+		}
+		if got := p.level > 0; got != c.want {
+			t.Errorf("%s has the level %v", name, p.level)
+		}
+	}
+}
+
+func TestAPlateauEndsWhenTheDatabaseRecovers(t *testing.T) {
+	p := plateau{level: 500 * time.Millisecond}
+	for now := time.Duration(0); now < time.Second; now += 10 * time.Millisecond {
+		p.add(&Outcome{Latency: 50 * time.Millisecond}, now, true)
+	}
+	if p.level != 0 {
+		t.Errorf("the level is still %v", p.level)
+	}
+}

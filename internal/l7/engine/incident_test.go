@@ -233,3 +233,34 @@ func TestASeedRepeatsItsResult(t *testing.T) {
 		}
 	}
 }
+
+// The other backends have room, although their latency is far above the baseline. Round robin fails 33 % of the requests.
+func TestASlowDatabaseDoesNotHideAFailingBackend(t *testing.T) {
+	testenv.SkipIfShort(t)
+	for _, f := range []fault{fails, hangs} {
+		for _, factor := range []int{3, 10} {
+			for _, at := range []time.Duration{40, 60, 70} { // before, with and after the fault
+				in := incident{seed: 1, weights: equal(3), workers: 32, work: 600 * time.Millisecond, load: 0.4, writes: 1,
+					timeout: 10 * time.Second, slowerBy: factor, slowdownAt: at * time.Second,
+					fault: f, sick: 1, from: time.Minute, until: 3 * time.Minute, end: 3 * time.Minute}
+				if got := in.run(t).between(2*time.Minute, in.end); got.failed > 0.01 {
+					t.Errorf("%s, and %d times slower from %v on: %v", f, factor, in.slowdownAt, got)
+				}
+			}
+		}
+	}
+}
+
+// longOutage returns an incident in which one of two busy backends fails for 19 minutes. Round robin fails half of the
+// requests.
+func longOutage(load float64, timeout time.Duration) incident {
+	return incident{seed: 1, weights: equal(2), workers: 8, work: 600 * time.Millisecond, load: load, timeout: timeout, writes: 1,
+		fault: fails, sick: 1, from: time.Minute, until: 20 * time.Minute, end: 20 * time.Minute}
+}
+
+func TestAQueueThatDrainsSlowlyIsNotTakenForASlowDatabase(t *testing.T) {
+	testenv.SkipIfShort(t)
+	if got := longOutage(0.95, 10*time.Second).summary(t); got.failed > 0.5 {
+		t.Error(got)
+	}
+}

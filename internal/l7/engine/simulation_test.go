@@ -98,6 +98,11 @@ type incident struct {
 	timeout  time.Duration // replaces the patience of clients
 	isModel  bool          // work varies as much as that of a model server, and a stream keeps its worker until it ends
 
+	// At slowdownAt, the work of all backends grows by the factor slowerBy, as if their database had become slow. The
+	// fields work and load describe the time after that.
+	slowerBy   int
+	slowdownAt time.Duration
+
 	fault            fault
 	sick             int           // how many backends have the fault
 	from, until, end time.Duration // the incident lasts from "from" until "until", and requests arrive until "end"
@@ -469,6 +474,9 @@ func (s *simulation) repeat(random *rand.Rand, perSecond float64, until time.Dur
 
 func (s *simulation) newRequest(random *rand.Rand) *simulatedRequest {
 	work := float64(s.work) * math.Exp(0.5*random.NormFloat64()-0.125)
+	if s.now < s.slowdownAt {
+		work /= float64(s.slowerBy)
+	}
 	if s.isModel {
 		work *= math.Exp(random.NormFloat64() - 0.5)
 	}
