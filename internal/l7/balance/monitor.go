@@ -116,7 +116,7 @@ const (
 func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	before := len(m.ejected)
+	before, weightBefore := len(m.ejected), m.weight
 	for _, s := range m.members {
 		s.weight = 0
 	}
@@ -133,6 +133,9 @@ func (m *Monitor) Configure(p Policy, members []Candidate) (changed bool) {
 			s.requestErrors.Reset()
 			s.connectionErrors.Reset()
 		}
+	}
+	if m.weight > weightBefore { // the pool may now have the room that it lacked
+		m.load.heldUntil, m.load.collapsedAt = 0, 0
 	}
 	m.policy, m.members = p, all
 	m.countsBound.Store(!p.compares())

@@ -32,6 +32,11 @@ const (
 	// overloadHold is how long an overload lasts after clients have timed out during a suspension. Each new attempt to
 	// spare the suspended backend would cost further timeouts, so such attempts must be rare.
 	overloadHold = 30 * time.Second
+	// A pool has collapsed if most clients give up in its queue. If sparing a backend may have caused the collapse, the
+	// monitor spares none for collapseHold times as long as the collapse lasted, up to maxHold. So the less room the other
+	// backends have, the more rarely the monitor tries again.
+	collapseHold = 10
+	maxHold      = 5 * time.Minute
 
 	recentSpan   = 8    // samples in the recent latency
 	failingSpan  = 32   // samples in the recent failure rate
@@ -48,7 +53,9 @@ type poolLoad struct {
 	sampledAt        time.Duration // when the last latency was added
 	failing          float64       // the fraction of recent attempts that failed
 	usualFailing     float64       // the same fraction over a longer time
-	heldUntil        time.Duration // see overloadHold
+	givingUp         float64       // the fraction of recent clients that gave up waiting
+	collapsedAt      time.Duration // when the current collapse began; 0 if there is none
+	heldUntil        time.Duration // see overloadHold and collapseHold
 	noEjectionBefore time.Duration
 	plateau          plateau
 	looksQueued      bool // the latency indicates a queue; see judgeLatency
@@ -74,6 +81,7 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 		l.plateau.add(o, now, m.suspended > 0 && !l.looksQueued && !m.IsOverloaded())
 	}
 	l.judgeLatency(m.suspended > 0)
+	l.holdAfterCollapse(o, now)
 
 	// A request that had its backend to itself was in no queue, however long it took.
 	mayHaveQueued := o.Ahead > 0 || s.Waiting() > 0 || o.Queued > 0
@@ -108,7 +116,7 @@ func (m *Monitor) observeImpatience(s *Stats, now time.Duration, o *Outcome) (ch
 	}
 	changed = m.observeLoad(s, now, &estimate, false)
 	if m.load.looksQueued && m.load.isHigh(m.load.recent.value) {
-		m.load.heldUntil = now + overloadHold
+		m.load.heldUntil = max(m.load.heldUntil, now+overloadHold)
 	}
 	return changed
 }
@@ -148,4 +156,20 @@ func (l *poolLoad) judgeLatency(hasSuspended bool) {
 		threshold = max(threshold, time.Duration(plateauMargin*float64(l.plateau.level)))
 	}
 	l.looksQueued = durationOf(l.recent.value) > threshold
+}
+
+// holdAfterCollapse extends the overload while most clients give up; see collapseHold.
+func (l *poolLoad) holdAfterCollapse(o *Outcome, now time.Duration) {
+	l.givingUp *= 1 - 1.0/failingSpan
+	if o.Result == Abandoned {
+		l.givingUp += 1.0 / failingSpan
+	}
+	switch {
+	case l.givingUp < 0.5:
+		l.collapsedAt = 0
+	case l.collapsedAt > 0:
+		l.heldUntil = max(l.heldUntil, now+min(collapseHold*(now-l.collapsedAt), maxHold))
+	case l.looksQueued && l.plateau.mayStemFromSparing(durationOf(l.recent.value), now):
+		l.collapsedAt = now
+	}
 }

@@ -126,3 +126,22 @@ func TestAPlateauEndsWhenTheDatabaseRecovers(t *testing.T) {
 		t.Errorf("the level is still %v", p.level)
 	}
 }
+
+func TestOnlyMoreCapacityEndsTheHoldAfterACollapse(t *testing.T) {
+	for added, want := range []bool{true, false} {
+		p := newTimedPool(1)
+		p.setStanding(p.backends[1].Stats, suspended)
+		p.respond(time.Second, 50)
+		p.respond(time.Second, 2000) // the queue has grown
+		for range 2000 {
+			p.now += 5 * time.Millisecond
+			p.Observe(p.backends[0].Stats, p.now, &Outcome{Result: Abandoned, Latency: 3 * time.Second, Ahead: 50})
+		}
+		p.respond(time.Minute, 50)
+		p.Configure(Policy{}, append(p.backends, candidates(1)[:added]...))
+		p.respond(time.Second, 50)
+		if got := p.IsOverloaded(); got != want {
+			t.Errorf("a minute after a collapse of 10 s, and with %d new backends, IsOverloaded is %t", added, got)
+		}
+	}
+}

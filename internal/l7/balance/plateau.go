@@ -60,9 +60,13 @@ func (p *plateau) add(o *Outcome, now time.Duration, isSparing bool) {
 	if clientsGaveUp || latency < p.level/2 {
 		p.level = 0
 	}
-	hasDrained := p.sparedAt == 0 || now-p.sparedAt > drainLatencies*latency
-	if !clientsGaveUp && hasDrained && math.Abs(mean-p.previous) < levelTolerance {
+	if !clientsGaveUp && !p.mayStemFromSparing(latency, now) && math.Abs(mean-p.previous) < levelTolerance {
 		p.level = latency
 	}
 	p.previous, p.current = mean, window{start: now}
+}
+
+// mayStemFromSparing reports whether a latency could be that of a queue which the monitor caused; see drainLatencies.
+func (p *plateau) mayStemFromSparing(latency, now time.Duration) bool {
+	return p.sparedAt > 0 && now-p.sparedAt <= drainLatencies*latency
 }

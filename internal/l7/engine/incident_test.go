@@ -264,3 +264,12 @@ func TestAQueueThatDrainsSlowlyIsNotTakenForASlowDatabase(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// Each attempt to spare the failing backend builds a queue that outlasts the clients' patience, so attempts must be rare.
+// With a fixed pause of 30 s between them, 65 % of the requests fail.
+func TestACollapseIsSeldomRepeated(t *testing.T) {
+	testenv.SkipIfShort(t)
+	if got := longOutage(0.9, 3*time.Second).summary(t); got.failed > 0.58 {
+		t.Error(got)
+	}
+}
