@@ -28,7 +28,12 @@ func newReload() *cobra.Command {
 a changed key needs new processes, lbd replaces itself and the workers, as in an upgrade.
 If the file has errors, or any part of it cannot take effect, lbd keeps its running
 configuration, and the exit code is 3. systemctl reload lbd runs this command, and
-therefore fails in that case.`,
+therefore fails in that case.
+
+The exception is a certificate, list or page that lbd already uses, and whose file has
+become unreadable or invalid. lbd keeps the previous content of that file, and applies all
+other changes. The command then names the file, and fails with exit code 1. If lbd has no
+previous content for a bad file, it rejects the whole reload, and the exit code is 3.`,
 	}
 	file := configFlag(c)
 	c.RunE = func(c *cobra.Command, _ []string) error {
