@@ -361,6 +361,20 @@ func TestAProgramReportsWhatItCannotDo(t *testing.T) {
 	s.expect(fmt.Sprint(s.program("first", "reload").Run(), " ", s.text("starts")), "<nil> 1")
 }
 
+func TestAProgramWithoutAFileNamesNoFile(t *testing.T) {
+	s := newProgramSite(t)
+	s.run("first")
+	status, err := s.client.Status(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if status.File != "Program.Config" {
+		t.Errorf("the status names %q, want Program.Config", status.File)
+	}
+	s.until("the start is logged", func() bool { return strings.Contains(s.out.String(), "configures listeners") })
+	s.expect(s.out.String(), "Program.Config configures listeners")
+}
+
 func TestAProgramWithAFileOffersItsFunctionsByName(t *testing.T) {
 	s := newProgramSite(t)
 	configure := func(filters, check string) {

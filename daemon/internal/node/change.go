@@ -99,8 +99,11 @@ func (lc *Lifecycle) boot(ctx context.Context) error {
 		lc.host.event(lb.Event{Kind: "config.reverted", Subject: first.name().String(), Detail: action})
 	}
 	owner := "the " + string(first.owner)
-	if first.owner == datadir.OwnedShared {
+	switch {
+	case first.owner == datadir.OwnedShared:
 		owner = sharedConfigName
+	case lc.origin.Compiled != nil:
+		owner = lc.origin.displayName()
 	}
 	lc.host.event(lb.Event{
 		Kind: "config.start", Subject: first.name().String(), Detail: owner + " configures listeners, routes, pools and services",

@@ -190,11 +190,11 @@ func (lc *Lifecycle) noteFiles(err error) {
 	}
 	lc.badFiles = lines
 	if lines == nil {
-		lc.host.event(lb.Event{Kind: "files.recovered", Subject: lc.current().file})
+		lc.host.event(lb.Event{Kind: "files.recovered", Subject: lc.origin.displayName()})
 		return
 	}
 	lc.fileReloads.rejected.Add(1)
-	lc.host.event(lb.Event{Kind: "files.rejected", Subject: lc.current().file, Detail: strings.Join(lines, "; ")})
+	lc.host.event(lb.Event{Kind: "files.rejected", Subject: lc.origin.displayName(), Detail: strings.Join(lines, "; ")})
 }
 
 // maxFileTroubles limits how many file errors the status lists.

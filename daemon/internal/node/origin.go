@@ -2,6 +2,7 @@ package node
 
 import (
 	"os"
+	"path/filepath"
 
 	"github.com/cirque-lb/lb/daemon/internal/datadir"
 	"github.com/cirque-lb/lb/internal/config"
@@ -63,6 +64,15 @@ func (o Origin) Parse() (c *config.Config, text []byte, err error) {
 	}
 	c, err = source{owner: datadir.OwnedFile, file: o.File, settings: text}.parse(o.Filters, nil)
 	return c, text, err
+}
+
+// displayName returns what the status and events call the configuration. For a compiled configuration it omits the
+// directory, so that operators do not look for a file there.
+func (o Origin) displayName() string {
+	if o.Compiled != nil {
+		return filepath.Base(o.File)
+	}
+	return o.File
 }
 
 // checkEditable returns an error if the configuration is compiled into the program.

@@ -30,7 +30,7 @@ type Snapshot struct {
 	Generation Generation
 	Since      time.Time // when the generation took effect
 	Owner      datadir.Owner
-	File       string
+	File       string // the path of the configuration file, or "Program.Config" if there is no file
 	Config     *config.Config
 	Overrides  datadir.Overrides
 	State      state.State // the state sent to the workers
@@ -86,7 +86,7 @@ func (n *Node) publish(d plan.Desired) {
 	s := &Snapshot{
 		running: n.running, banned: n.banned, Version: n.opts.Version, Started: n.started, Serving: n.applied != nil,
 		Name: n.booted.Node.Name, Generation: n.running.name(), Since: n.running.since,
-		Owner: n.running.owner, File: n.running.file, Config: c,
+		Owner: n.running.owner, File: n.config.origin.displayName(), Config: c,
 		Overrides: n.overrides, State: d.State, Ready: d.Ready &&
 			!d.Stalled, Stalled: d.Stalled, Weight: d.Weight, Trial: n.running.shownTrial(),
 		Drain:           DrainStatus{n.nodeDrain.done != nil, n.nodeDrain.empty, n.nodeDrain.overdue, n.nodeDrain.since, c.Drain.Timeout},
