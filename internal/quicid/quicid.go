@@ -55,7 +55,7 @@ func Node(secret []byte, name string) uint32 {
 func derive(secret []byte, purpose string, length int) []byte {
 	b, err := hkdf.Key(sha256.New, secret, nil, purpose, length)
 	if err != nil {
-		panic("cid: derive a key: " + err.Error()) // the lengths are constant
+		panic("quicid: derive a key: " + err.Error()) // the lengths are constant
 	}
 	return b
 }
