@@ -42,7 +42,7 @@ func TestAReleasePassesOnlyIfItsSuitesPassedWithItsFiles(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
 			script, err := os.ReadFile("test/release")
-			err = errors.Join(err, os.CopyFS(filepath.Join(dir, "test/codehash"), os.DirFS("test/codehash")),
+			err = errors.Join(err, os.CopyFS(filepath.Join(dir, "internal/testing/codehash"), os.DirFS("internal/testing/codehash")),
 				os.WriteFile(filepath.Join(dir, "release"), script, 0o644),
 				os.WriteFile(filepath.Join(dir, "suite"), []byte("#!/bin/sh\n"+c.suite+"\n"), 0o644))
 			if err != nil {
