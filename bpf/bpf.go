@@ -6,7 +6,12 @@
 // are committed, so building needs no clang. After changing a C source, run `make generate` with clang 19. A test
 // reports stale objects. Only little-endian objects are built.
 //
-// The types below mirror maps.h; a test compares sizes and offsets.
+// The hash of a flow selects a row of the forwarding table. The row names the flow's owner, which is the node that gets
+// its packets, and up to two previous owners, which may still hold older connections. docs/concepts/terms.md defines
+// more terms.
+//
+// The types below mirror the C structs in maps.h and the other headers; a test compares sizes and offsets. Times marked
+// "monotonic ns" are readings of CLOCK_MONOTONIC in nanoseconds.
 //
 // This package is not stable: it is a part of the daemon, and may change in any release.
 package bpf
@@ -28,68 +33,73 @@ import (
 //go:generate go run ./gen sum
 //go:generate go generate ../bench/l4
 
-// Limits of the maps.
+// These constants set the capacity of the maps.
 const (
-	Rows     = 65537
-	Peers    = 1024
-	VIPs     = 4096
-	VIPPorts = 64
+	Rows     = 65537 // rows of the forwarding table
+	Peers    = 1024  // nodes
+	VIPs     = 4096  // VIP addresses
+	VIPPorts = 64    // port ranges per VIP
 
-	VIPBuckets = 2048
-	VIPBucket  = 4
-	Binds      = 1024
-	BindSlots  = 256
-	Slots      = 16384
-	Neighbours = 8192
+	VIPBuckets = 2048  // buckets in the hash table of VIPs
+	VIPBucket  = 4     // entries per bucket
+	Binds      = 1024  // listening addresses and ports; see BindKey
+	BindSlots  = 256   // listening sockets per Bind
+	Slots      = 16384 // listening sockets in total
+	Neighbours = 8192  // pairs of a VIP and an interface; see Neighbour
 )
 
-// PublishedFlows limits the total number of pinned flows in a cluster. The map has room for twice as many.
+// PublishedFlows limits the total number of pinned flows in a cluster. A pinned flow is a connection that stays on its
+// node although its row has moved to another node. The map of pinned flows has room for twice this number.
 const PublishedFlows = 131072
 
 // RowPublished masks the bits that mark a row as having pinned flows.
 const RowPublished = 0xf << 28
 
-// PublishedBit returns the bit of RowPublished that a flow sets. It mirrors published_bit in holder.h.
+// PublishedBit returns which of the four bits in RowPublished to set in the row of the pinned flow with this key. It
+// mirrors published_bit in holder.h.
 func PublishedBit(key uint64) uint64 { return 1 << (28 + key>>62) }
 
-// Self is the number of this node in its own maps. Number 0 means no node.
+// Self is the peer number by which a node refers to itself. Each node numbers its peers independently, and number 0
+// means no node.
 const Self = 1
 
 // TunnelPort is the UDP port of encapsulated packets.
 const TunnelPort = 6080
 
-// Encapsulation overhead in bytes. Overhead applies to a packet that lists one owner, and each further owner adds
-// HopOverhead.
+// These constants say how many bytes the tunnel between nodes adds to a packet. The tunnel header lists the owners to
+// try in turn. Overhead includes the first owner, and each further owner adds HopOverhead. For example, a packet with
+// three owners grows by 48 bytes in an IPv4 tunnel.
 const (
 	Overhead     = 40
 	HopOverhead  = 4
-	Overhead6    = 60 // over IPv6
+	Overhead6    = 60 // replaces Overhead if the tunnel uses IPv6
 	HopOverhead6 = 16
 )
 
-// Address is an IP address in network byte order. IPv4 addresses are mapped.
+// Address is an IP address in network byte order. An IPv4 address is stored as ::ffff:a.b.c.d.
 type Address [16]byte
 
 // Flags of a Node.
 const (
-	NodeTunnels = 1 << iota // tags are set: this node sends and accepts tunnel packets
-	NodeServes              // at least one slot is live on this node
+	NodeTunnels = 1 << iota // Node.Tag is set, so this node sends and accepts tunnel packets
+	NodeServes              // at least one listening socket on this node accepts new connections
 )
 
 // Node holds the settings that apply to every packet.
 type Node struct {
-	Seed            [2]uint64
+	Seed            [2]uint64 // the secret key for hashing flows
 	Address         Address
-	Tag             [2][4]byte // network order
-	View            [2]byte    // network order
+	Tag             [2][4]byte // tunnel packets must carry either value (network order); this node sends the first
+	View            [2]byte    // a digest of the member lists from which the rows are computed (network order)
 	Flags           uint8
-	OuterIP         uint8  // bytes of an outer IP header
-	ForwardLimit    uint32 // packets of unknown flows forwarded per CPU and tick; 0 means no limit
-	TransitionUntil uint64
-	ConvergingUntil uint64
+	OuterIP         uint8  // the length of the tunnel's IP header: 20 or 40 bytes
+	ForwardLimit    uint32 // how many packets of unknown flows each CPU may forward per Clock tick; 0 means no limit
+	TransitionUntil uint64 // when the latest transition of rows to new owners ends (monotonic ns), or 0
+	ConvergingUntil uint64 // until this time (monotonic ns), TCP segments without a socket are dropped instead of reset
 }
 
-// Clock is the time that the programs use. A kernel timer writes it.
+// Clock caches the current time, so that the programs need not read the kernel's clock for each packet. A kernel timer
+// updates Now once per tick, which is 250 ms.
 type Clock struct {
 	Timer [2]uint64
 	Now   uint64 // monotonic ns
@@ -105,34 +115,36 @@ const (
 // PeerTagged is a Peer flag. It means that the interface to the peer is a VLAN, which a Link describes.
 const PeerTagged = 0x80
 
-// Peer is a node of the cluster and the path to it.
+// Peer describes a node of the cluster, and how to send packets to that node.
 type Peer struct {
 	Address    Address
-	ValidUntil uint64 // monotonic ns
+	ValidUntil uint64 // when the fields below expire (monotonic ns)
 	Ifindex    uint32
 	MTU        uint16
 	Flags      uint16
-	MACs       [2][6]byte // next hop, own interface
+	MACs       [2][6]byte // the destination (the next hop), then the source (this node's interface)
 	_          uint32
 }
 
-// ViewMismatch records when packets arrived from peers whose view differs from this node's. Since is the first such
-// packet of the current mismatch, and Last is the latest.
+// ViewMismatch records when packets arrived from peers whose Node.View differs from this node's. Such peers may
+// disagree with this node about who owns a row. Since is when the first packet of the current mismatch arrived, and
+// Last is when the latest one did.
 type ViewMismatch struct {
 	Since, Last uint64 // monotonic ns
 	View        [2]byte
 	_           [3]uint16
 }
 
-// Allowance counts how many more packets a CPU may forward for unknown flows in the current tick.
+// Allowance enforces Node.ForwardLimit on one CPU. Left is how many more packets the CPU may forward in the current
+// tick of the Clock.
 type Allowance struct{ Tick, Left uint64 }
 
 // Flags of Served.
 const (
-	ServedLocalOnly         = 1 << iota // some member lacks the VIP: new connections stay on the receiving node
-	ServedRecentlyLocal                 // was local-only until recently: connections may be on this node
-	ServedWithdrawn                     // this node drains the VIP: new connections go to the failover owner
-	ServedRecentlyWithdrawn             // was withdrawn until recently: connections may be at the failover owner
+	ServedLocalOnly         = 1 << iota // some node lacks the VIP, so new connections stay on the node that receives them
+	ServedRecentlyLocal                 // ServedLocalOnly was set until recently, so connections may still be on this node
+	ServedWithdrawn                     // this node drains the VIP, so new connections go to the row's failover owner
+	ServedRecentlyWithdrawn             // ServedWithdrawn was set until recently, so the failover owner may hold connections
 )
 
 // Served is a range of ports that a VIP serves. Ranges do not overlap, except that the last entries may be catch-alls
@@ -141,8 +153,8 @@ type Served struct {
 	Port     [2]byte // network order
 	Protocol uint8
 	Flags    uint8
-	Service  uint16 // service number; 0 means that the workers serve the port
-	More     uint16 // further ports after Port
+	Service  uint16 // the number of the L4 service; 0 means that the proxy's workers serve the port
+	More     uint16 // how many ports follow Port; for example, 2 for the range 80-82
 }
 
 // VIPFragments marks a VIP that accepts fragments. For packets to such a VIP, only the IP addresses select the row, not
@@ -161,7 +173,7 @@ type VIP struct {
 
 // PathMTU is the MTU that a router reported for the path to a peer.
 type PathMTU struct {
-	At  uint64 // monotonic ns; 0 if there is no report
+	At  uint64 // when the report arrived (monotonic ns); 0 if there is no report
 	MTU uint32
 	_   uint32
 }
@@ -169,12 +181,12 @@ type PathMTU struct {
 // VIPEntry is an entry of the table of VIPs. Entry i is in bucket i/VIPBucket.
 type VIPEntry struct {
 	Address Address
-	VIP     uint32 // VIP number; 0 if the entry is free
+	VIP     uint32 // an index into the map "vips"; 0 if the entry is free
 	_       uint32
 }
 
-// VIPBucketsOf returns the two buckets in which an address may be, as find_vip in
-// hash.h does.
+// VIPBucketsOf returns the two buckets of the VIP table that can hold an address. It must agree with find_vip in
+// hash.h.
 func VIPBucketsOf(a Address) (first, second uint32) {
 	hash := AddressHash(binary.LittleEndian.Uint64(a[:]), binary.LittleEndian.Uint64(a[8:]))
 	return uint32(hash) % VIPBuckets, uint32(hash>>32) % VIPBuckets
@@ -187,7 +199,7 @@ func AddressHash(first, second uint64) uint64 {
 	return hash ^ hash>>32
 }
 
-// BindKey identifies a bind. The zero Address matches every address.
+// BindKey identifies a listening address, port and protocol. The zero Address matches every address.
 type BindKey struct {
 	Address  Address
 	Port     uint16
@@ -195,8 +207,8 @@ type BindKey struct {
 	_        uint8
 }
 
-// Bind lists the listening sockets that accept new connections: the first Live
-// entries of Slot are indexes of the slots map.
+// Bind lists the listening sockets that accept new connections for a BindKey. The first Live entries of Slot are in
+// use. Each is an index into the map "slots", which holds the sockets.
 type Bind struct {
 	Live uint32
 	Slot [BindSlots]uint16
@@ -204,9 +216,9 @@ type Bind struct {
 
 // Handshakes counts the SYNs to a BindKey on one CPU. A VIP's NAT services are counted together under port 0.
 type Handshakes struct {
-	Flows     uint64 // a bit for each flow
+	Flows     uint64 // each flow sets one bit, selected by a hash, so that its repeated SYNs count once
 	SYNs      uint32
-	Completed uint32 // counted only for NAT services
+	Completed uint32 // completed handshakes, for NAT services only; the workers count them for listeners
 }
 
 // Neighbour identifies a VIP that this node announces on an interface.
@@ -244,7 +256,8 @@ type Objects = datapathObjects
 // Spec returns the compiled programs and maps, not yet loaded.
 func Spec() (*ebpf.CollectionSpec, error) { return loadDatapath() }
 
-// Programs that only some hosts need.
+// These constants name the programs that only some hosts need. Delete the unneeded ones from the spec before calling
+// Load.
 const (
 	SteerPacket   = datapathProgSteerPacket
 	AcceptPacket  = datapathProgAcceptPacket
@@ -253,7 +266,8 @@ const (
 	FindNeighbour = datapathProgFindNeighbour
 )
 
-// Load loads the maps and programs of spec. A program that was deleted from spec is nil.
+// Load loads the maps and programs of spec into the kernel. If the caller has deleted a program from spec, that
+// program's field in the result is nil.
 func Load(spec *ebpf.CollectionSpec, options ebpf.CollectionOptions) (o Objects, err error) {
 	c, err := ebpf.NewCollectionWithOptions(spec, options)
 	if err != nil {
@@ -275,7 +289,7 @@ func Load(spec *ebpf.CollectionSpec, options ebpf.CollectionOptions) (o Objects,
 	return o, nil
 }
 
-// AddressOf converts an address to the form in the maps.
+// AddressOf converts an address to the form in which the maps store it.
 func AddressOf(a netip.Addr) Address { return a.As16() }
 
 // Addr converts a to a netip.Addr. An IPv4-mapped address becomes a plain IPv4 address.

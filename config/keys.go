@@ -20,8 +20,9 @@ type Config struct {
 	Fastpath FastpathSettings `key:"fastpath"`
 	// How the network delivers packets to VIPs.
 	Announce AnnounceSettings `key:"announce"`
-	// Block lists and rate limits by source address, for all listeners and services. This section is part of the shared
-	// configuration. If the shared configuration lacks it, each node uses the section in its own file.
+	// Block lists and rate limits by source address, for all listeners and services. After `lbctl config adopt`, this
+	// section is part of the configuration that all nodes share. If that configuration has no `protect` section, each
+	// node uses the section in its own file.
 	Protect ProtectSettings `key:"protect"`
 	// Membership of this node in a cluster. Default: a standalone node.
 	Cluster *ClusterSettings `key:"cluster"`
@@ -31,7 +32,7 @@ type Config struct {
 	// header unchanged.
 	Trace *TraceSettings `key:"trace"`
 	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
-	// other clients. A plain list is short for `from`.
+	// other clients. `trusted: [10.0.0.0/8]` is short for `trusted: { from: [10.0.0.0/8] }`.
 	Trusted TrustedProxies `key:"trusted"`
 	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `key:"proxy_headers"`
@@ -43,7 +44,8 @@ type Config struct {
 	Cache CacheSettings `key:"cache"`
 	// Admin API, metrics and dashboard.
 	Admin AdminSettings `key:"admin"`
-	// How lbd obtains and renews certificates from a CA. To request one, set `listeners.NAME.tls.certificates.acme`.
+	// How lbd obtains and renews certificates from a CA. To request a certificate, set
+	// `listeners.NAME.tls.certificates.acme`.
 	ACME ACMESettings `key:"acme"`
 	// Addresses that the workers serve, by name. An address that is not assigned to any of the host's interfaces (other
 	// than `lo`) is a VIP, which all nodes of the cluster serve.
@@ -116,8 +118,9 @@ type Cache struct {
 	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
 	// that date, but at most a day.
 	Heuristic bool `key:"heuristic"`
-	// When the cache may serve stale responses. A response's own directives for this take precedence. These settings
-	// do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
+	// When the cache may serve stale responses. The directives stale-while-revalidate and stale-if-error in a response
+	// take precedence. These settings do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or
+	// no-cache.
 	Stale CacheStale `key:"stale"`
 	// Maximum size of a stored response. If a response is larger than an eighth of the cache, lbd stores only the
 	// parts that clients ask for in range requests.
@@ -126,8 +129,9 @@ type Cache struct {
 	// Parts of a request that make up the cache key, in addition to the scheme, host, path and query.
 	Key CacheKey `key:"key"`
 	// What happens to cookies that are not in `key`. With `drop`, lbd removes them from GET and HEAD requests to the
-	// backend. `ttl` then applies to these requests too, and their responses cannot replace the dropped cookies. Other
-	// methods and WebSockets keep their cookies. Use `unless` to exempt logged-in users.
+	// backend. `ttl`, which normally excludes requests with cookies, then applies to them too. The backend's response
+	// cannot overwrite the removed cookies in the browser. Other methods and WebSockets keep their cookies. Use
+	// `unless` to let logged-in users bypass the cache.
 	// Values: keep, drop. Default: keep.
 	Cookies string `key:"cookies"`
 	// Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request.
@@ -145,7 +149,8 @@ func (Cache) FilterName() string { return "cache" }
 // Compress is the stock filter `compress`.
 // Compress responses for clients that accept it.
 type Compress struct {
-	// Encodings to offer, in order of preference. The order decides if the client accepts several equally.
+	// Encodings to offer, in order of preference. If the client likes several encodings equally, lbd uses the one that
+	// is listed first.
 	// Values: zstd, br, gzip. Default: zstd,br,gzip.
 	Encodings []string `key:"encodings"`
 	// Minimum response size. Smaller responses are not compressed.
@@ -308,17 +313,17 @@ type RateLimit struct {
 	InFlight int `key:"in_flight"`
 	// Which requests share a limit. With `client`, each IPv4 address or IPv6 network (`protect.ipv6_prefix`) has its
 	// own limit. With `header:NAME`, each value of that header has its own limit. With `route`, all requests on the
-	// route share one. With a text that contains placeholders, such as `{query.key|client}`, each expanded value has
-	// its own limit. Spaces, separators and the authentication scheme are ignored when values are compared. A request
-	// that repeats the header with a different value gets a 400. All requests without a value share one limit; use
-	// `when` to exempt them.
+	// route share one limit. With a text that contains placeholders, such as `{query.key|client}`, each expanded value
+	// has its own limit. Spaces, separators and the authentication scheme (such as `Bearer`) are ignored when values
+	// are compared. A request that repeats the header with a different value gets a 400. All requests without a value
+	// share one limit; use `when` to exempt them.
 	// Default: client.
 	By string `key:"by"`
 	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
 	// applies to all nodes together: each key (see `by`) has an owner node, which counts its requests. If the owner
-	// does not answer within 5 ms, a node decides one request for that key by its own share of the limit. After
-	// another 200 ms it decides all of them that way. The nodes connect to each other on the port of `cluster.bind`
-	// plus one.
+	// does not answer within 5 ms, the asking node checks one request for that key against its own share of the limit,
+	// while further requests wait. After another 200 ms without an answer, it checks all requests against that share.
+	// The nodes connect to each other on the port of `cluster.bind` plus one.
 	// Values: node, cluster. Default: node.
 	Over string `key:"over"`
 	// Name of a shared limit. Filters with the same name count their requests together, on any listener or route. They
@@ -357,7 +362,8 @@ type Rewrite struct {
 	// may contain placeholders. With `regex`, `$1` stands for the first capture group. Anything after a `?` replaces
 	// the query, and `{query}` there stands for the client's original query.
 	To string `key:"to"`
-	// Changes to the query parameters. They are applied after `to`, and also if the path does not match.
+	// Changes to the query parameters. lbd applies them after `to`. They apply even if the path does not match `prefix`
+	// or `regex`.
 	Query QueryEdits `key:"query"`
 	// Host header that the backend receives. It may contain placeholders. Default: unchanged.
 	Host string `key:"host"`
@@ -380,10 +386,11 @@ type NodeSettings struct {
 	// on none. Default: the number of its worker threads.
 	// From 1 to 1000.
 	Weight int `key:"weight"`
-	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR, else /var/lib/lbd; without root
-	// $XDG_STATE_HOME/lbd.
+	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR if it is set; otherwise /var/lib/lbd for root,
+	// and $XDG_STATE_HOME/lbd for other users.
 	DataDir string `key:"data_dir"`
-	// Directory for sockets and locks, which a reboot must empty. Default: /run/lbd; without root $XDG_RUNTIME_DIR/lbd.
+	// Directory for sockets and locks. It must be empty after a reboot, as /run is. Default: /run/lbd for root, and
+	// $XDG_RUNTIME_DIR/lbd for other users.
 	RunDir string `key:"run_dir"`
 }
 
@@ -403,8 +410,8 @@ type WorkerSettings struct {
 	// Default: true.
 	RecordLayer *bool `key:"record_layer"`
 	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
-	// nodes, and selects each connection's thread by its receive queue. It takes each of these steps only if the host's
-	// layout gives every process or thread an equal share.
+	// nodes, and selects each connection's thread by the network card's queue that received the connection. lbd uses
+	// each of these two techniques only if the host's layout gives every process or thread an equal share.
 	// Default: true.
 	Locality *bool `key:"locality"`
 }
@@ -432,8 +439,8 @@ type FastpathSettings struct {
 
 // AnnounceSettings selects how the network learns which node receives the packets to VIPs.
 type AnnounceSettings struct {
-	// Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them. One
-	// node answers for each VIP, and all nodes serve it. Default: off.
+	// Answer ARP and neighbour discovery for VIPs, for sites whose router cannot distribute them. For each VIP, one
+	// node answers and so receives the packets. That node spreads the connections over all nodes. Default: off.
 	L2 *L2Settings `key:"l2"`
 	// Announce a route for each VIP to routers by BGP while this node is ready. Default: off.
 	BGP *BGPSettings `key:"bgp"`
@@ -445,7 +452,8 @@ type ProtectSettings struct {
 	// Source networks whose packets are dropped. The longest matching prefix in `block` and `allow` decides. An entry
 	// such as `{ file: abusers.lst }` blocks the networks in that file, except those in `allow`.
 	Block []Network `key:"block"`
-	// Source networks that are exempt from rate limits and bans. They also override a shorter prefix in `block`.
+	// Source networks that are exempt from rate limits and bans. They also override a larger network in `block`. For
+	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16.
 	Allow []string `key:"allow"`
 	// Rules that ban clients on all nodes, by name. They never ban networks in `allow`, trusted proxies, nodes or
 	// backends.
@@ -455,7 +463,8 @@ type ProtectSettings struct {
 	// IPv4 client is always one address.
 	// From 32 to 128. Default: 64.
 	IPv6Prefix int `key:"ipv6_prefix"`
-	// Packets per second that one client may send. Limiting TCP needs the fast path. 0 means no limit.
+	// Packets per second that one client may send. TCP packets are limited only if the eBPF programs are in use (see
+	// `fastpath`). 0 means no limit.
 	// From 0 to 100000000.
 	PacketsPerSecond int `key:"packets_per_second"`
 	// New connections (TCP SYNs and QUIC handshakes) per second that one client may open. 0 means no limit.
@@ -565,9 +574,10 @@ type DrainSettings struct {
 	// other nodes.
 	// From 0s to 24h. Default: 30s.
 	Timeout *time.Duration `key:"timeout"`
-	// How long an old worker keeps serving the connections that cannot move to a new one. The time starts with an
+	// How long an old worker keeps serving the connections that cannot move to a new worker. The time starts with an
 	// upgrade or `lbctl worker drain`, and is never shorter than `timeout`. The oldest workers exit earlier if more
-	// than 3 sets of workers linger, or if all workers together exceed `limits.memory` times `workers.processes`.
+	// than 3 sets of old workers are still running, or if all workers together use more memory than `limits.memory`
+	// times `workers.processes`.
 	// From 0s to 24h. Default: 1h.
 	Linger *time.Duration `key:"linger"`
 }
@@ -595,9 +605,9 @@ type Limits struct {
 	// Maximum length of a request's URI. Longer ones get status 414.
 	// From 256B to 1MiB. Default: 16KiB.
 	URI setting.Bytes `key:"uri"`
-	// Minimum transfer rate of request and response bodies, in bytes per second. A client is disconnected if it reads
-	// below this rate for 30 s, or sends below it for as long as its route's `timeout.idle`. With `off`, only a client
-	// that transfers nothing is disconnected.
+	// Minimum transfer rate of request and response bodies, in bytes per second. lbd disconnects a client that reads a
+	// response more slowly than this for 30 s. It also disconnects a client that uploads more slowly than this for the
+	// duration of the route's `timeout.idle`. With `off`, only a client that transfers nothing is disconnected.
 	// From 0B to 1MiB. 0B means `off`. Default: 256B.
 	BodyRate *setting.Bytes `key:"body_rate"`
 	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
@@ -631,7 +641,7 @@ type AdminSettings struct {
 	// the configuration file. Default: off.
 	ReadOnlySocket string `key:"read_only_socket"`
 	// Group whose members may read the state, drain backends and override their weights. If the group exists, lbd opens
-	// a separate socket for it beside the admin socket, such as lbd-deploy.sock.
+	// a separate socket for its members, such as lbd-deploy.sock, in the directory of the admin socket.
 	// Default: lbd-deploy.
 	DeployGroup string `key:"deploy_group"`
 	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. On a
@@ -654,9 +664,9 @@ type ACMESettings struct {
 	// Certificate profile, such as `tlsserver` or `shortlived`. Default: the CA's default profile, or
 	// `shortlived` for IP addresses at Let's Encrypt.
 	Profile string `key:"profile"`
-	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this.
-	// Other domains use DNS first, and fall back to a challenge on port 80 or 443; on-demand domains try the port
-	// first. Default: the CA connects to port 80 or 443.
+	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this. For
+	// other domains, lbd tries DNS first, and falls back to a challenge on port 80 or 443. For on-demand domains, it
+	// tries them in the opposite order. Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `key:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
 	// orders a certificate when the first client requests the domain. Default: off.
@@ -681,7 +691,8 @@ type Listener struct {
 	Filters []Filter `key:"filters"`
 	// Timeouts for all requests to this listener. A key in a route's `timeout` overrides the same key here.
 	Timeout RouteTimeout `key:"timeout"`
-	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. For `http` and `https`.
+	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. This key applies to `http` and
+	// `https` listeners.
 	// Default: true.
 	HTTP2 *bool `key:"http2"`
 	// Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection. Most clients queue further requests,
@@ -693,8 +704,8 @@ type Listener struct {
 	// `Accept-Language: *`.
 	// Values: auto, first, last. Default: auto.
 	Goaway string `key:"goaway"`
-	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. For protocol
-	// `https`.
+	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. This key applies to
+	// `https` listeners.
 	HTTP3 bool `key:"http3"`
 	// Settings for HTTP/3 handshakes.
 	QUIC *QUIC `key:"quic"`
@@ -705,21 +716,21 @@ type Listener struct {
 	// Pool for each server name (SNI) that clients send, for protocol `tls`. `*.db.example` matches all names below
 	// db.example. Other connections go to `pool`, or are closed if that is not set.
 	ServerNames map[string]string `key:"server_names"`
-	// Pool for each server name (SNI) whose connections are forwarded without decryption. For protocols `https` and
-	// `tls`. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no `tls` section
-	// decrypts nothing, and sends all other connections to `pool`.
+	// Pool for each server name (SNI) whose connections are forwarded without decryption. This key applies to `https`
+	// and `tls` listeners. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no
+	// `tls` section decrypts nothing, and sends all other connections to `pool`.
 	Passthrough map[string]string `key:"passthrough"`
 	// Maximum number of open connections to each of the listener's addresses on this node. `limits.connections` applies
 	// as well.
 	// From 0 to 10000000. 0 means `unlimited`.
 	Connections int `key:"connections"`
-	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but nodes are then selected by
-	// address alone, so one node gets all connections from a client. Listeners and services that share an address need
-	// the same value.
+	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but lbd then ignores ports when
+	// it selects a node, so one node gets all connections from a client. Listeners and services that share an address
+	// need the same value.
 	// Values: drop, hash. Default: drop.
 	Fragments string `key:"fragments"`
 	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
-	// the normalized path. For `http` and `https`.
+	// the normalized path. This key applies to `http` and `https` listeners.
 	Normalize bool `key:"normalize"`
 	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction. While output is
 	// waiting for the client, `limits.body_rate` applies instead.
@@ -737,8 +748,8 @@ type Listener struct {
 	// HTTP/1 clients mistake a 103 for the final response.
 	// Values: h2, all, off. Default: h2.
 	EarlyHints string `key:"early_hints"`
-	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because a
-	// client that has left looks exactly the same. `serve` sends the response.
+	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because
+	// lbd cannot tell such a client from one that has disconnected. `serve` sends the response.
 	// Values: abort, serve. Default: abort.
 	HalfClose string `key:"half_close"`
 	// TCP congestion control for new connections, such as `cubic`. `auto` selects BBR if the kernel permits it, and
@@ -764,7 +775,7 @@ type Route struct {
 	Pool string `key:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split map[string]int `key:"split"`
-	// Move the requests of a split to its canary in steps, or back if the canary performs worse.
+	// Shift the requests of a `split` to its canary pool in steps, and shift them back if the canary performs worse.
 	Promote *Promote `key:"promote"`
 	// Redirect to another URL.
 	Redirect *Redirect `key:"redirect"`
@@ -784,9 +795,10 @@ type Pool struct {
 	// TLS to the backends; `{}` uses the defaults. Default: no TLS.
 	TLS *ClientTLS `key:"tls"`
 	// Load-balancing algorithm. `ewma` uses the backends in turn, but avoids busy, slow and failing ones. `maglev` and
-	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for a single writer: it uses only the first
-	// healthy backend in the list, with backups last. When it switches to another backend, it closes the connections to
-	// the others. If the check requires the role `primary`, the current backend stays in use as long as it passes.
+	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for pools in which only one backend may serve
+	// at a time, such as a database's primary. It uses only the first healthy backend in the list, with backups last.
+	// When lbd switches to another backend, it closes the connections to the others. If the check requires the role
+	// `primary`, the current backend stays in use as long as it passes the check.
 	// Values: ewma, round_robin, least_request, random, maglev, ring_hash, first. Default: ewma.
 	Balance string `key:"balance"`
 	// Key for consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
@@ -795,16 +807,17 @@ type Pool struct {
 	// takes at most 1.25 times its fair share of the requests in progress. Default: a key always keeps its backend.
 	// From 1x to 1000x.
 	BoundedLoad float64 `key:"bounded_load" unit:"x"`
-	// Cookie that keeps each client on the same backend. Default: no sticky sessions.
+	// Cookie that keeps each client on the same backend. `sticky: edge` is short for `sticky: { cookie: edge }`.
+	// Default: no sticky sessions.
 	Sticky *Sticky `key:"sticky"`
 	// Limits and timeouts for connections to the backends.
 	Connections PoolLimits `key:"connections"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	// From 0s to 1h.
 	SlowStart time.Duration `key:"slow_start"`
-	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first. If
-	// there are no backups, it uses all backends, healthy or not. This protects the remaining healthy backends from
-	// overload.
+	// Share of the backends that must be healthy for lbd to use only those. For example, with `50%` and 10 backends,
+	// lbd also uses the backups once fewer than 5 backends are healthy. If no backup is healthy, it uses all 10
+	// backends, healthy or not. This protects the remaining healthy backends from overload.
 	// 0% means `off`.
 	Panic setting.Share `key:"panic"`
 	// Active health check. Default: none, and every backend counts as healthy.
@@ -828,15 +841,15 @@ type Pool struct {
 // Service is an L4 service: packets go to the backends without a proxy in between.
 type Service struct {
 	// VIP and port of the service. It can have a range of ports, such as `192.0.2.10:30000-30100`, or port 0 for all
-	// ports that nothing else binds. In both cases packets keep their destination port, even with `nat`.
+	// ports that nothing else binds. With a range or port 0, packets keep their destination port, even with `nat`.
 	// Required.
 	Bind string `key:"bind"`
 	// Transport protocol.
 	// Values: tcp, udp. Default: tcp.
 	Protocol string `key:"protocol"`
 	// How packets reach the backends. `gue` encapsulates them in UDP, and `ipip` in IP. `l2` sends them without
-	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need no
-	// agent, but they see a node's address instead of the client's, and reply through that node.
+	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need not
+	// run `lbd agent`, but they see a node's address instead of the client's, and reply through that node.
 	// Values: ipip, gue, l2, nat. Default: gue.
 	Forward string `key:"forward"`
 	// With `client`, all flows from one client address go to the same backend. Default: each flow is assigned by its
@@ -847,8 +860,8 @@ type Service struct {
 	// client`.
 	// From 1s to 18h. Default: 5m.
 	AffinityTimeout time.Duration `key:"affinity_timeout"`
-	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends. Default: 30s for
-	// UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
+	// Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service. Default: 30s
+	// for UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
 	// From 1s to 168h.
 	IdleTimeout time.Duration `key:"idle_timeout"`
 	// Pool that receives the packets.
@@ -950,21 +963,21 @@ type Network struct {
 
 // BanRule bans clients that get too many responses with certain statuses.
 type BanRule struct {
-	// Statuses of the responses that count, such as 401 and 429.
+	// Response statuses that count towards a ban, such as 401 and 429.
 	// Required.
 	Statuses string `key:"statuses"`
-	// Number of such responses to one client that causes a ban. Each node counts separately.
+	// Number of responses with a status in `statuses` after which a client is banned. Each node counts separately.
 	// Required. From 1 to 1000000.
 	Responses int `key:"responses"`
-	// Time window in which the responses are counted, starting with the first one.
+	// Time window in which a client's responses are counted. The window opens with the first response that counts.
 	// From 1s to 1h. Default: 1m.
 	Within time.Duration `key:"within"`
 	// Duration of the ban.
 	// From 1s to 720h. Default: 10m.
 	For time.Duration `key:"for"`
 	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
-	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. The rule never pauses
-	// because of fewer than 5 clients, or if the value is 100%.
+	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. At least 5 clients must
+	// exceed the limit before the rule pauses. With 100%, it never pauses.
 	// Default: 25%.
 	MaxBanned *setting.Share `key:"max_banned"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
@@ -995,7 +1008,7 @@ type CacheDisk struct {
 	// index needs about 1 GiB of `memory`.
 	// Required. From 256MiB to 4TiB.
 	Size setting.Bytes `key:"size"`
-	// Timeout for a read from this disk. After it, the read counts as a miss, and the cache asks the backend.
+	// Timeout for a read from this disk. A read that takes longer counts as a miss, and the cache asks the backend.
 	// From 1ms to 10s. Default: 250ms.
 	Timeout time.Duration `key:"timeout"`
 }
@@ -1032,7 +1045,8 @@ type ACMEOnDemand struct {
 	// Domains that may get a certificate. `*.apps.example` permits a.apps.example, but not a.b.apps.example.
 	Domains []string `key:"domains"`
 	// Maximum number of new domains per hour, on all nodes together. Because clients can request any name, a single
-	// client may use only half of what the other clients have left.
+	// client may use only half of the orders that other clients have left unused. For example, with a limit of 100 and
+	// no other clients, a client can cause 50 orders.
 	// From 1 to 10000. Default: 50.
 	PerHour int `key:"per_hour"`
 }
@@ -1069,12 +1083,13 @@ type ServerTLS struct {
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, two
-	// kinds of requests can take 10m: POSTs that are not retried, and requests for event streams.
+	// How long lbd waits for the response headers in the last attempt, counted from the end of the request. If you omit
+	// the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and requests for event
+	// streams.
 	// From 1ms to 24h. Default: 60s.
 	Request time.Duration `key:"request"`
-	// Time until the response headers arrive, in an attempt that can still be retried. `retry.on` must contain
-	// `timeout`. Default: same as `request`.
+	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
+	// still be retried, and `retry.on` must contain `timeout`. Default: same as `request`.
 	// From 1ms to 24h.
 	Attempt time.Duration `key:"attempt"`
 	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
@@ -1096,14 +1111,14 @@ type QUIC struct {
 	// replay such a request, so backends get it with `Early-Data: 1`, and may respond with 425.
 	EarlyData bool `key:"early_data"`
 	// When new clients must prove their address, which costs one round trip. With `auto`, they must do so while a
-	// thread has 512 unfinished handshakes.
+	// thread has at least 512 unfinished handshakes.
 	// Values: auto, always. Default: auto.
 	Retry string `key:"retry"`
 }
 
 // ProxyProtocol lists the networks whose connections begin with a PROXY header.
 type ProxyProtocol struct {
-	// Networks whose connections must begin with a PROXY header. Others must not send one.
+	// Networks whose connections must begin with a PROXY header. Connections from other networks must not send one.
 	// Required.
 	From []string `key:"from"`
 }
@@ -1123,18 +1138,20 @@ type Match struct {
 	// connection without a server name never matches.
 	SNI []string `key:"sni"`
 	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
-	// is a regular expression (RE2). In a list, any one entry must match.
+	// is a regular expression (RE2). If you list several paths, one match is enough.
 	Path []string `key:"path"`
 	// Request methods, one of which the request must have.
 	Method []string `key:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
 	// alternatives, `true` (present) or `false` (absent).
 	Header map[string]Values `key:"header"`
-	// Query parameters, with values as in `header`. They are unescaped before the comparison.
+	// Query parameters that the request must match, by name. Write their values in the same way as in `header`. lbd
+	// decodes the request's percent escapes before it compares.
 	Query map[string]Values `key:"query"`
-	// Cookies, with values as in `header`.
+	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
 	Cookie map[string]Values `key:"cookie"`
-	// Conditions that exclude requests from the match. A request is excluded if it meets all keys of any one entry.
+	// Conditions that exclude requests from the match. A request is excluded if it meets all the conditions in at least
+	// one entry of the list.
 	Not []Conditions `key:"not"`
 }
 
@@ -1282,8 +1299,8 @@ type Sticky struct {
 	// Time without a request after which a session ends. Default: until the browser closes.
 	// From 1m to 720h.
 	MaxAge time.Duration `key:"max_age"`
-	// How long a draining backend keeps its sessions. After that, their clients move to other backends, and
-	// `drain.timeout` starts for the requests in progress.
+	// How long a draining backend still gets requests from the clients whose cookie names it. After that, these clients
+	// move to other backends, and `drain.timeout` starts for the requests in progress.
 	// From 0s to 24h. Default: 15s.
 	DrainTimeout *time.Duration `key:"drain_timeout"`
 }
@@ -1291,20 +1308,22 @@ type Sticky struct {
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
 	// Maximum number of open connections per backend, summed over all worker processes of a node. With `http2` and
-	// `grpc`, each thread can always open one. If you omit the key, the limit is looser: the default applies to each
-	// process separately, and does not count tunnels, TCP connections or responses of unknown length, such as event
-	// streams.
+	// `grpc`, each thread can always open one connection, even above the limit. If you omit the key, the limit is
+	// looser: the default applies to each process separately, and does not count tunnels, TCP connections or responses
+	// of unknown length, such as event streams.
 	// From 1 to 1000000. Default: 1024.
 	PerBackend int `key:"per_backend"`
 	// How long a request waits when a limit is reached, before it gets a 503. During an outage, requests also wait for
-	// a backend to return, but only until the outage has lasted this long.
+	// a backend to return, but only until the outage has lasted this long. For example, with `5s`, a request that
+	// arrives 3 s into an outage waits for at most 2 s.
 	// From 0s to 5m. Default: 10s.
 	Wait *time.Duration `key:"wait"`
 	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
 	// From 0 to 1000000.
 	Requests int `key:"requests"`
-	// Limit concurrent requests automatically while the backends are overloaded. Excess requests then wait in lbd,
-	// where regular visitors go first. Setting `requests` or `per_backend` replaces this limit.
+	// Limit concurrent requests automatically while the backends are overloaded. Excess requests then wait in lbd, and
+	// clients that the pool has served in the last 5 minutes go first. Setting `requests` or `per_backend` replaces
+	// this limit.
 	Adaptive bool `key:"adaptive"`
 	// Maximum number of idle connections per backend and worker process.
 	// From 0 to 100000. Default: 1024.
@@ -1338,11 +1357,11 @@ type Check struct {
 	DNS string `key:"dns"`
 	// Service name for a gRPC health check; "" checks the whole server.
 	GRPC *string `key:"grpc"`
-	// Log in to MySQL or MariaDB.
+	// Check a MySQL or MariaDB server by logging in. `mysql: lbd_check` is short for `mysql: { user: lbd_check }`.
 	MySQL *MySQLCheck `key:"mysql"`
-	// Log in to PostgreSQL.
+	// Check a PostgreSQL server by logging in. `postgres: lbd_check` is short for `postgres: { user: lbd_check }`.
 	Postgres *PostgresCheck `key:"postgres"`
-	// Send PING to Redis or Valkey.
+	// Send PING to Redis or Valkey. `redis: primary` is short for `redis: { role: primary }`.
 	Redis *RedisCheck `key:"redis"`
 	// Func is your own check, in place of HTTP, TCP and the other kinds.
 	Func CheckFunc `key:"func"`
@@ -1363,8 +1382,8 @@ type Check struct {
 	Send string `key:"send"`
 	// Text that the reply must contain, in its first 64 KiB for `tcp` or its first 1200 bytes for `udp`.
 	Receive string `key:"receive"`
-	// Dialogue in place of `send` and `receive`, for `tcp`. Each step first sends and then receives. A `udp` check can
-	// have only one step.
+	// Sequence of messages that a `tcp` check exchanges with the backend, instead of a single `send` and `receive`.
+	// Each step first sends and then receives. A `udp` check can have only one step.
 	Steps []CheckStep `key:"steps"`
 	// Port to check. If it differs from the backend's port, the pool's `protocol`, `tls` and `proxy_protocol` do not
 	// apply to the check. Default: the backend's port.
@@ -1375,7 +1394,7 @@ type Check struct {
 	// Use TLS for the check, even if the pool has no `tls` or the check uses another port. The certificate is verified
 	// only if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
 	TLS bool `key:"tls"`
-	// Fail the check if the backend's certificate expires within this time.
+	// Fail the check if the backend's certificate expires within this time, such as `7d`.
 	// From 1m to 720h.
 	Certificate time.Duration `key:"certificate"`
 	// Time between two checks of a backend, with 10 % jitter.
@@ -1386,7 +1405,8 @@ type Check struct {
 	// From 100ms to 1h.
 	Fast time.Duration `key:"fast"`
 	// Time after which a check without a result fails. A backend that accepted the connection before the timeout counts
-	// as busy instead of down.
+	// as busy instead of down. A busy backend keeps its connections, but gets new requests only if no backend is
+	// healthy.
 	// From 10ms to 1m. Default: 1s.
 	Timeout time.Duration `key:"timeout"`
 	// Successful checks in a row after which a backend is healthy.
@@ -1396,15 +1416,17 @@ type Check struct {
 	// From 1 to 100. Default: 3.
 	Fall int `key:"fall"`
 	// What happens to open connections and requests when a backend goes down. With `keep`, they continue. With `close`,
-	// lbd ends them, so that clients connect to another backend. A backend that is only busy always keeps them.
+	// lbd ends them, so that clients connect to another backend. lbd never ends them if the backend is merely busy, for
+	// example if it answers the check with 429.
 	// Values: keep, close. Default: keep.
 	Down string `key:"down"`
 }
 
 // OutlierPolicy decides when a backend is ejected because its requests fail.
 type OutlierPolicy struct {
-	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. With `max_ejected:
-	// 100%`, a backend is always ejected after this many failures in a row, and failed connections count too.
+	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. Normally, the backend
+	// must also fail more often than the others. With `max_ejected: 100%`, a backend is always ejected after this many
+	// failures in a row, and failed connections count too.
 	// From 1 to 10000. Default: 5.
 	Consecutive5xx int `key:"consecutive_5xx"`
 	// Time after which an ejected backend gets trial requests. The backend returns to the pool when three in a row
@@ -1443,14 +1465,14 @@ type Discovery struct {
 	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again at least every 10 s.
 	// Without `servers`, lbd uses the host's resolver configuration.
 	DNS string `key:"dns"`
-	// Name of SRV records, which give ports, weights and priorities. Targets that do not have the best priority are
-	// backups.
+	// Name of SRV records, which give ports, weights and priorities. Targets with the lowest priority number are
+	// regular backends, and all others are backups.
 	SRV string `key:"srv"`
 	// File with a list of backends, in the same form as `backends`. lbd reads it again after each change.
 	File string `key:"file"`
 	// URL that returns a list of backends, as JSON or YAML in the same form as `backends`. lbd requests it every 5 s,
-	// and keeps the last list while the server returns none. The status and logs show the URL, so it must not contain a
-	// secret.
+	// and keeps the last list until the server returns a list again. The status and logs show the URL, so it must not
+	// contain a secret.
 	HTTP string `key:"http"`
 	// Service in Consul. Its instances are backends unless one of their checks is critical.
 	Consul *ConsulService `key:"consul"`
@@ -1468,11 +1490,12 @@ type Discovery struct {
 	// API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`. If you list several, lbd moves to the
 	// next when one fails. Default: the API on this host, or the API of the pod's cluster.
 	URL []string `key:"url"`
-	// File with the token for the API, or for the `http` server. For `etcd`, it contains `USER:PASSWORD`.
+	// File with the token that lbd sends to the API in `url`, or to the server in `http`. For `etcd`, it contains
+	// `USER:PASSWORD`.
 	TokenFile string `key:"token_file"`
-	// PEM file with the CAs that sign the server's certificate. Default: the system's CAs.
+	// PEM file with the CAs that sign the discovery server's certificate. Default: the system's CAs.
 	CA string `key:"ca"`
-	// PEM file with the client certificate for the server.
+	// PEM file with the client certificate that lbd presents to the discovery server.
 	Cert string `key:"cert"`
 	// PEM file with the private key of the client certificate.
 	Key string `key:"key"`
@@ -1506,8 +1529,8 @@ type BGPPeer struct {
 	// Time between two BFD packets. The router may ask for a longer one.
 	// From 50ms to 5s. Default: 300ms.
 	BFDInterval time.Duration `key:"bfd_interval"`
-	// Number of intervals without a BFD packet after which the router removes the routes. For example, with 5 the
-	// supervisor can pause for 4 intervals without losing its routes.
+	// Number of intervals without a BFD packet after which the router removes the routes. For example, with a value of
+	// 5, lbd can stall for 4 intervals without losing its routes.
 	// From 2 to 255. Default: 5.
 	BFDMultiplier int `key:"bfd_multiplier"`
 	// BGP communities to attach to the routes, such as `65000:100` or `65000:1:2`.
@@ -1529,7 +1552,7 @@ type DNSUpdate struct {
 	Key string `key:"key"`
 	// File with the secret of the TSIG key, in base64.
 	KeyFile string `key:"key_file"`
-	// Algorithm of the TSIG key. Default: the first of these that the server accepts for the key, except `hmac-md5`.
+	// Algorithm of the TSIG key. Default: lbd tries each algorithm except `hmac-md5`, until the server accepts one.
 	// Values: hmac-sha256, hmac-sha512, hmac-sha384, hmac-sha224, hmac-sha1, hmac-md5.
 	Algorithm string `key:"algorithm"`
 }
@@ -1562,16 +1585,17 @@ type Conditions struct {
 	// connection without a server name never matches.
 	SNI []string `key:"sni"`
 	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
-	// is a regular expression (RE2). In a list, any one entry must match.
+	// is a regular expression (RE2). If you list several paths, one match is enough.
 	Path []string `key:"path"`
 	// Request methods, one of which the request must have.
 	Method []string `key:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
 	// alternatives, `true` (present) or `false` (absent).
 	Header map[string]Values `key:"header"`
-	// Query parameters, with values as in `header`. They are unescaped before the comparison.
+	// Query parameters that the request must match, by name. Write their values in the same way as in `header`. lbd
+	// decodes the request's percent escapes before it compares.
 	Query map[string]Values `key:"query"`
-	// Cookies, with values as in `header`.
+	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
 	Cookie map[string]Values `key:"cookie"`
 }
 
@@ -1620,7 +1644,7 @@ type CheckStep struct {
 	Send string `key:"send"`
 	// Bytes to send, as pairs of hexadecimal digits. Spaces are ignored.
 	SendHex string `key:"send_hex"`
-	// Text that must arrive within 64 KiB after the previous match.
+	// Text that the backend must send. It must appear within 64 KiB after the text that the previous step matched.
 	Receive string `key:"receive"`
 	// Bytes that must arrive, written like `send_hex`.
 	ReceiveHex string `key:"receive_hex"`

@@ -7,7 +7,7 @@ node: # Name, address and directories of this node
   address: 10.0.0.11 # IP address at which peers and backends reach this node
   weight: 8 # Share of the cluster's new connections that this node gets, relative to the other nodes
   data_dir: /var/lib/lbd # Directory for state that survives a reboot
-  run_dir: /run/lbd # Directory for sockets and locks, which a reboot must empty
+  run_dir: /run/lbd # Directory for sockets and locks
 
 workers: # Worker processes, which serve the listeners
   processes: 2 # Number of worker processes
@@ -49,9 +49,9 @@ protect: # Block lists and rate limits by source address, for all listeners and 
   allow: ["203.0.113.7/32"] # Source networks that are exempt from rate limits and bans
   ban: # Rules that ban clients on all nodes, by name
     logins:
-      statuses: "401,429" # Statuses of the responses that count, such as 401 and 429
-      responses: 20 # Number of such responses to one client that causes a ban
-      within: 1m # Time window in which the responses are counted, starting with the first one
+      statuses: "401,429" # Response statuses that count towards a ban, such as 401 and 429
+      responses: 20 # Number of responses with a status in `statuses` after which a client is banned
+      within: 1m # Time window in which a client's responses are counted
       for: 10m # Duration of the ban
       max_banned: 25% # Largest share of the active clients that the rule may ban
       dry_run: true # Only list the clients in `lbctl ban list`, and continue to serve them
@@ -103,7 +103,7 @@ proxy_headers: # Headers, in addition to X-Forwarded-*, that tell backends about
 
 drain: # Graceful shutdown of connections
   timeout: 30s # Time that open connections get to finish after a shutdown or a drain begins
-  linger: 1h # How long an old worker keeps serving the connections that cannot move to a new one
+  linger: 1h # How long an old worker keeps serving the connections that cannot move to a new worker
 
 limits: # Limits on the resources that clients can use
   connections: 100000 # Maximum number of open client connections on this node
@@ -161,8 +161,8 @@ listeners: # Addresses that the workers serve, by name
     fragments: drop # What to do with IP fragments to a VIP: drop or hash
     filters: [request_id] # Filters for all requests to this listener, including those that match no route
     timeout: # Timeouts for all requests to this listener
-      request: 20s # Time from the end of the request until the response headers arrive, in the last attempt
-      attempt: 5s # Time until the response headers arrive, in an attempt that can still be retried
+      request: 20s # How long lbd waits for the response headers in the last attempt, counted from the end of the request
+      attempt: 5s # How long lbd waits for the response headers before it retries the request
       idle: 60s # Longest pause in a request or response body
       tunnel: 2h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
       total: 12h # Time from the request headers to the end of the response, including all attempts
@@ -225,8 +225,8 @@ routes: # Rules that assign HTTP requests to pools
       path: /api/ # Path prefix, in whole segments: `/api` matches /api/x, but not /apix
       method: [GET, POST] # Request methods, one of which the request must have
       header: { x-canary: "1" } # Request headers, all of which must match
-      query: { version: "2" } # Query parameters, with values as in `header`
-      cookie: { beta: true } # Cookies, with values as in `header`
+      query: { version: "2" } # Query parameters that the request must match, by name
+      cookie: { beta: true } # Cookies that the request must match, by name
       not: # Conditions that exclude requests from the match
         - client: # Networks, one of which must contain the client's address
             - network: 10.7.0.0/16 # Network, such as `10.0.0.0/8`
@@ -236,8 +236,8 @@ routes: # Rules that assign HTTP requests to pools
           path: =/api/health # Path prefix, in whole segments: `/api` matches /api/x, but not /apix
           method: [GET] # Request methods, one of which the request must have
           header: { x-probe: "1" } # Request headers, all of which must match
-          query: { probe: "1" } # Query parameters, with values as in `header`
-          cookie: { probe: "~^(1|yes)$" } # Cookies, with values as in `header`
+          query: { probe: "1" } # Query parameters that the request must match, by name
+          cookie: { probe: "~^(1|yes)$" } # Cookies that the request must match, by name
     filters: # Filters, applied to requests in this order and to responses in reverse order
       - request_id: # Give each request an ID, which is sent to the backend and the client, and appears in the access log
           header: x-request-id # Header that carries the ID, both in the request to the backend and in the response
@@ -258,8 +258,8 @@ routes: # Rules that assign HTTP requests to pools
           over: node # Where requests are counted: node or cluster
           name: api # Name of a shared limit
           dry_run: false # Do not reject or delay requests over the limit
-        when: { method: [POST, PUT] } # Apply the filter beside this key only to requests that match
-        unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter beside this key for requests that match
+        when: { method: [POST, PUT] } # Apply the filter in this list item only to requests that match these conditions
+        unless: [{ client: 10.0.0.0/8 }, { path: =/api/ping }] # Skip the filter in this list item for requests that match these conditions
       - basic_auth: # Require a user name and password (HTTP Basic authentication)
           realm: shop # Name of the protected area, which browsers show in the password dialog
           users: { alice: "$2a$10$lRdqiRf8FTzstQoi1HPwI.MB5HcDo8iKXl6/qB8z9HSi2YxaifSOa" } # User names and their password hashes, as `lbctl password` prints them
@@ -338,8 +338,8 @@ routes: # Rules that assign HTTP requests to pools
           pool: shop-canary # Pool that receives the copies
           share: 10% # Share of the requests to copy
     timeout: # Timeouts for requests
-      request: 30s # Time from the end of the request until the response headers arrive, in the last attempt
-      attempt: 10s # Time until the response headers arrive, in an attempt that can still be retried
+      request: 30s # How long lbd waits for the response headers in the last attempt, counted from the end of the request
+      attempt: 10s # How long lbd waits for the response headers before it retries the request
       idle: 60s # Longest pause in a request or response body
       tunnel: 1h # Longest pause in a WebSocket or other upgraded connection, or in a gRPC stream
       total: 24h # Time from the request headers to the end of the response, including all attempts
@@ -361,7 +361,7 @@ routes: # Rules that assign HTTP requests to pools
       shop: 90
       shop-canary:
         weight: 10 # Share of the requests, relative to the sum of all weights
-    promote: # Move the requests of a split to its canary in steps, or back if the canary performs worse
+    promote: # Shift the requests of a `split` to its canary pool in steps, and shift them back if the canary performs worse
       canary: shop-canary # Pool in the split that runs the new release
       release: v2.4.1 # Name of the release that the canary runs
       steps: [25%, 50%] # Shares of the requests that the canary gets, step by step, on its way to 100%
@@ -420,7 +420,7 @@ pools: # Groups of backends, by name
       connect_timeout: 2s # Timeout for opening a connection, including the TLS handshake
     bind: "10.0.1.254" # Source address for connections and checks to the backends
     slow_start: 30s # Time over which a recovered backend's share of requests rises from 10 % to its full weight
-    panic: 50% # Minimum share of healthy backends, below which other backends get requests too
+    panic: 50% # Share of the backends that must be healthy for lbd to use only those
     check: # Active health check
       http: /healthz # Path to request in an HTTP check
       expect: "200-299,304" # Status codes that count as healthy, for `http`
@@ -428,7 +428,7 @@ pools: # Groups of backends, by name
       body: ok # Text that the first 64 KiB of the response body must contain, for `http`
       host: shop.example # Host header of the request, for `http` and `grpc`
       headers: { authorization: "Bearer 5f1c0e" } # Additional request headers, for `http` and `grpc`
-      certificate: 7d # Fail the check if the backend's certificate expires within this time
+      certificate: 7d # Fail the check if the backend's certificate expires within this time, such as `7d`
       interval: 2s # Time between two checks of a backend, with 10 % jitter
       fast: 500ms # Time between two checks while a backend is changing state, such as after its first failed check
       timeout: 1s # Time after which a check without a result fails
@@ -476,9 +476,9 @@ pools: # Groups of backends, by name
         tag: [prod] # Tags that each instance must have
         datacenter: east # Datacenter of the service
       url: ["https://consul.internal:8501"] # API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`
-      token_file: /etc/lbd/consul.token # File with the token for the API, or for the `http` server
-      ca: /etc/lbd/consul-ca.pem # PEM file with the CAs that sign the server's certificate
-      cert: /etc/lbd/consul.pem # PEM file with the client certificate for the server
+      token_file: /etc/lbd/consul.token # File with the token that lbd sends to the API in `url`, or to the server in `http`
+      ca: /etc/lbd/consul-ca.pem # PEM file with the CAs that sign the discovery server's certificate
+      cert: /etc/lbd/consul.pem # PEM file with the client certificate that lbd presents to the discovery server
       key: /etc/lbd/consul.key # PEM file with the private key of the client certificate
   # Backends from etcd, one or more for each key.
   keys:
@@ -541,7 +541,7 @@ pools: # Groups of backends, by name
     sticky: # Cookie that keeps each client on the same backend
       cookie: edge # Name of the cookie
       max_age: 8h # Time without a request after which a session ends
-      drain_timeout: 15s # How long a draining backend keeps its sessions
+      drain_timeout: 15s # How long a draining backend still gets requests from the clients whose cookie names it
     backends: ["10.0.1.5:8080"]
 
   vpn:
@@ -560,14 +560,14 @@ pools: # Groups of backends, by name
   # Checks in the protocols of databases.
   mariadb:
     check:
-      mysql: # Log in to MySQL or MariaDB
+      mysql: # Check a MySQL or MariaDB server by logging in
         user: lbd_check # User to log in as
         password: 7c1e09b4 # Password of the user
         role: primary # Role that a healthy backend must have: any, primary or replica
     backends: ["10.0.3.5:3306"]
   standbys:
     check:
-      postgres: # Log in to PostgreSQL
+      postgres: # Check a PostgreSQL server by logging in
         user: lbd_check # User to log in as
         password: 7c1e09b4 # Password of the user
         database: shop # Database to connect to
@@ -584,8 +584,8 @@ pools: # Groups of backends, by name
   device:
     check:
       tcp: true
-      steps: # Dialogue in place of `send` and `receive`, for `tcp`
-        - receive: READY # Text that must arrive within 64 KiB after the previous match
+      steps: # Sequence of messages that a `tcp` check exchanges with the backend, instead of a single `send` and `receive`
+        - receive: READY # Text that the backend must send
         - send: "BINARY\r\n" # Text to send
         - send_hex: "00 01 ff" # Bytes to send, as pairs of hexadecimal digits
           receive_hex: "00 81" # Bytes that must arrive, written like `send_hex`
@@ -638,5 +638,5 @@ services: # L4 services, by name: the kernel forwards their packets to backends,
     bind: "192.0.2.10:5353"
     protocol: udp
     forward: nat
-    idle_timeout: 5s # Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends
+    idle_timeout: 5s # Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service
     pool: resolvers

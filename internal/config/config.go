@@ -41,8 +41,9 @@ type Config struct {
 	Fastpath FastpathSettings `yaml:"fastpath"`
 	// How the network delivers packets to VIPs.
 	Announce AnnounceSettings `yaml:"announce"`
-	// Block lists and rate limits by source address, for all listeners and services. This section is part of the shared
-	// configuration. If the shared configuration lacks it, each node uses the section in its own file.
+	// Block lists and rate limits by source address, for all listeners and services. After `lbctl config adopt`, this
+	// section is part of the configuration that all nodes share. If that configuration has no `protect` section, each
+	// node uses the section in its own file.
 	Protect ProtectSettings `yaml:"protect"`
 	// Membership of this node in a cluster. Default: a standalone node.
 	Cluster *ClusterSettings `yaml:"cluster"`
@@ -52,7 +53,7 @@ type Config struct {
 	// header unchanged.
 	Trace *TraceSettings `yaml:"trace"`
 	// Proxies whose X-Forwarded-* and Forwarded headers are trusted. lbd removes these headers from the requests of all
-	// other clients. A plain list is short for `from`.
+	// other clients. `trusted: [10.0.0.0/8]` is short for `trusted: { from: [10.0.0.0/8] }`.
 	Trusted TrustedProxies `yaml:"trusted"`
 	// Headers, in addition to X-Forwarded-*, that tell backends about the proxy and the client.
 	ProxyHeaders ProxyHeaderSettings `yaml:"proxy_headers"`
@@ -65,7 +66,8 @@ type Config struct {
 	// Admin API, metrics and dashboard.
 	Admin AdminSettings `yaml:"admin"`
 
-	// How lbd obtains and renews certificates from a CA. To request one, set `listeners.NAME.tls.certificates.acme`.
+	// How lbd obtains and renews certificates from a CA. To request a certificate, set
+	// `listeners.NAME.tls.certificates.acme`.
 	ACME ACMESettings `yaml:"acme"`
 
 	// Files with more listeners, routes, pools and services, such as `sites/*.yaml`. Their routes come before the
@@ -98,10 +100,11 @@ type NodeSettings struct {
 	// Share of the cluster's new connections that this node gets, relative to the other nodes. Set it on all nodes or
 	// on none. Default: the number of its worker threads.
 	Weight int `yaml:"weight" range:"1..1000"`
-	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR, else /var/lib/lbd; without root
-	// $XDG_STATE_HOME/lbd.
+	// Directory for state that survives a reboot. Default: $LBD_DATA_DIR if it is set; otherwise /var/lib/lbd for root,
+	// and $XDG_STATE_HOME/lbd for other users.
 	DataDir string `yaml:"data_dir"`
-	// Directory for sockets and locks, which a reboot must empty. Default: /run/lbd; without root $XDG_RUNTIME_DIR/lbd.
+	// Directory for sockets and locks. It must be empty after a reboot, as /run is. Default: /run/lbd for root, and
+	// $XDG_RUNTIME_DIR/lbd for other users.
 	RunDir string `yaml:"run_dir"`
 }
 
@@ -118,8 +121,8 @@ type WorkerSettings struct {
 	// Go's crypto/tls. They then need more memory, and cannot move to a new worker in an upgrade.
 	RecordLayer bool `yaml:"record_layer" default:"true"`
 	// Keep the work for a connection close to the CPU that receives its packets. lbd binds new worker processes to NUMA
-	// nodes, and selects each connection's thread by its receive queue. It takes each of these steps only if the host's
-	// layout gives every process or thread an equal share.
+	// nodes, and selects each connection's thread by the network card's queue that received the connection. lbd uses
+	// each of these two techniques only if the host's layout gives every process or thread an equal share.
 	Locality bool `yaml:"locality" default:"true"`
 }
 
@@ -148,7 +151,8 @@ type ProtectSettings struct {
 	// Source networks whose packets are dropped. The longest matching prefix in `block` and `allow` decides. An entry
 	// such as `{ file: abusers.lst }` blocks the networks in that file, except those in `allow`.
 	Block []Network `yaml:"block" range:"0..30000"`
-	// Source networks that are exempt from rate limits and bans. They also override a shorter prefix in `block`.
+	// Source networks that are exempt from rate limits and bans. They also override a larger network in `block`. For
+	// example, you can block 10.0.0.0/8 and still allow 10.1.0.0/16.
 	Allow []netip.Prefix `yaml:"allow" range:"0..30000"`
 	// Rules that ban clients on all nodes, by name. They never ban networks in `allow`, trusted proxies, nodes or
 	// backends.
@@ -157,7 +161,8 @@ type ProtectSettings struct {
 	// can use any address in it. The setting applies to this section, to `limits.per_client` and to `rate_limit`. An
 	// IPv4 client is always one address.
 	IPv6Prefix int `yaml:"ipv6_prefix" default:"64" range:"32..128"`
-	// Packets per second that one client may send. Limiting TCP needs the fast path. 0 means no limit.
+	// Packets per second that one client may send. TCP packets are limited only if the eBPF programs are in use (see
+	// `fastpath`). 0 means no limit.
 	PacketsPerSecond int `yaml:"packets_per_second" range:"0..100000000"`
 	// New connections (TCP SYNs and QUIC handshakes) per second that one client may open. 0 means no limit.
 	SYNsPerSecond int `yaml:"syns_per_second" range:"0..100000000"`
@@ -246,9 +251,10 @@ type DrainSettings struct {
 	// Time that open connections get to finish after a shutdown or a drain begins. It does not limit connections on
 	// other nodes.
 	Timeout time.Duration `yaml:"timeout" default:"30s" range:"0s..24h"`
-	// How long an old worker keeps serving the connections that cannot move to a new one. The time starts with an
+	// How long an old worker keeps serving the connections that cannot move to a new worker. The time starts with an
 	// upgrade or `lbctl worker drain`, and is never shorter than `timeout`. The oldest workers exit earlier if more
-	// than 3 sets of workers linger, or if all workers together exceed `limits.memory` times `workers.processes`.
+	// than 3 sets of old workers are still running, or if all workers together use more memory than `limits.memory`
+	// times `workers.processes`.
 	Linger time.Duration `yaml:"linger" default:"1h" range:"0s..24h"`
 }
 
@@ -269,9 +275,9 @@ type Limits struct {
 	Fields int `yaml:"fields" default:"100" range:"10..10000"`
 	// Maximum length of a request's URI. Longer ones get status 414.
 	URI Bytes `yaml:"uri" default:"16KiB" range:"256B..1MiB"`
-	// Minimum transfer rate of request and response bodies, in bytes per second. A client is disconnected if it reads
-	// below this rate for 30 s, or sends below it for as long as its route's `timeout.idle`. With `off`, only a client
-	// that transfers nothing is disconnected.
+	// Minimum transfer rate of request and response bodies, in bytes per second. lbd disconnects a client that reads a
+	// response more slowly than this for 30 s. It also disconnects a client that uploads more slowly than this for the
+	// duration of the route's `timeout.idle`. With `off`, only a client that transfers nothing is disconnected.
 	BodyRate Bytes `yaml:"body_rate" default:"256B" words:"off=0B" range:"0B..1MiB"`
 	// How long lbd reads and discards the rest of a rejected upload. This lets a client that sends its whole request
 	// before reading still receive the response. lbd stops earlier after 5 s of silence, or when connections or memory
@@ -301,7 +307,7 @@ type CacheDisk struct {
 	// Size of the file, which lbd reserves on the device when it starts. For every 2 million responses on disk, the
 	// index needs about 1 GiB of `memory`.
 	Size Bytes `yaml:"size" need:"true" range:"256MiB..4TiB"`
-	// Timeout for a read from this disk. After it, the read counts as a miss, and the cache asks the backend.
+	// Timeout for a read from this disk. A read that takes longer counts as a miss, and the cache asks the backend.
 	Timeout time.Duration `yaml:"timeout" default:"250ms" range:"1ms..10s"`
 }
 
@@ -314,7 +320,7 @@ type AdminSettings struct {
 	// the configuration file. Default: off.
 	ReadOnlySocket string `yaml:"read_only_socket"`
 	// Group whose members may read the state, drain backends and override their weights. If the group exists, lbd opens
-	// a separate socket for it beside the admin socket, such as lbd-deploy.sock.
+	// a separate socket for its members, such as lbd-deploy.sock, in the directory of the admin socket.
 	DeployGroup string `yaml:"deploy_group" default:"lbd-deploy"`
 	// Address (host:port) for /metrics, /healthz, /readyz and the dashboard, or `off`. All of them are read-only. On a
 	// loopback address, the server accepts only requests whose Host is an IP address or localhost. Default: off.

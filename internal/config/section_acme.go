@@ -25,9 +25,9 @@ type ACMESettings struct {
 	// Certificate profile, such as `tlsserver` or `shortlived`. Default: the CA's default profile, or
 	// `shortlived` for IP addresses at Let's Encrypt.
 	Profile string `yaml:"profile"`
-	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this.
-	// Other domains use DNS first, and fall back to a challenge on port 80 or 443; on-demand domains try the port
-	// first. Default: the CA connects to port 80 or 443.
+	// How lbd creates the DNS records with which the CA verifies domains (DNS-01). Wildcard certificates need this. For
+	// other domains, lbd tries DNS first, and falls back to a challenge on port 80 or 443. For on-demand domains, it
+	// tries them in the opposite order. Default: the CA connects to port 80 or 443.
 	DNS *ACMERecords `yaml:"dns"`
 	// Certificates for domains that no listener lists, such as those of a provider's customers. lbd
 	// orders a certificate when the first client requests the domain. Default: off.
@@ -43,7 +43,8 @@ type ACMEOnDemand struct {
 	// Domains that may get a certificate. `*.apps.example` permits a.apps.example, but not a.b.apps.example.
 	Domains []string `yaml:"domains" range:"1..1000"`
 	// Maximum number of new domains per hour, on all nodes together. Because clients can request any name, a single
-	// client may use only half of what the other clients have left.
+	// client may use only half of the orders that other clients have left unused. For example, with a limit of 100 and
+	// no other clients, a client can cause 50 orders.
 	PerHour int `yaml:"per_hour" default:"50" range:"1..10000"`
 }
 
@@ -73,7 +74,7 @@ type DNSUpdate struct {
 	Key string `yaml:"key"`
 	// File with the secret of the TSIG key, in base64.
 	KeyFile string `yaml:"key_file"`
-	// Algorithm of the TSIG key. Default: the first of these that the server accepts for the key, except `hmac-md5`.
+	// Algorithm of the TSIG key. Default: lbd tries each algorithm except `hmac-md5`, until the server accepts one.
 	Algorithm string `yaml:"algorithm" one:"hmac-sha256|hmac-sha512|hmac-sha384|hmac-sha224|hmac-sha1|hmac-md5"`
 }
 

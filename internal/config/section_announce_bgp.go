@@ -32,8 +32,8 @@ type BGPPeer struct {
 	BFD bool `yaml:"bfd"`
 	// Time between two BFD packets. The router may ask for a longer one.
 	BFDInterval time.Duration `yaml:"bfd_interval" default:"300ms" range:"50ms..5s"`
-	// Number of intervals without a BFD packet after which the router removes the routes. For example, with 5 the
-	// supervisor can pause for 4 intervals without losing its routes.
+	// Number of intervals without a BFD packet after which the router removes the routes. For example, with a value of
+	// 5, lbd can stall for 4 intervals without losing its routes.
 	BFDMultiplier int `yaml:"bfd_multiplier" default:"5" range:"2..255"`
 	// BGP communities to attach to the routes, such as `65000:100` or `65000:1:2`.
 	Communities []string `yaml:"communities" range:"0..32"`

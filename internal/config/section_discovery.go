@@ -14,14 +14,14 @@ type Discovery struct {
 	// DNS name with a port; each A and AAAA address is a backend. The name is looked up again at least every 10 s.
 	// Without `servers`, lbd uses the host's resolver configuration.
 	DNS string `yaml:"dns"`
-	// Name of SRV records, which give ports, weights and priorities. Targets that do not have the best priority are
-	// backups.
+	// Name of SRV records, which give ports, weights and priorities. Targets with the lowest priority number are
+	// regular backends, and all others are backups.
 	SRV string `yaml:"srv"`
 	// File with a list of backends, in the same form as `backends`. lbd reads it again after each change.
 	File string `yaml:"file"`
 	// URL that returns a list of backends, as JSON or YAML in the same form as `backends`. lbd requests it every 5 s,
-	// and keeps the last list while the server returns none. The status and logs show the URL, so it must not contain a
-	// secret.
+	// and keeps the last list until the server returns a list again. The status and logs show the URL, so it must not
+	// contain a secret.
 	HTTP string `yaml:"http"`
 	// Service in Consul. Its instances are backends unless one of their checks is critical.
 	Consul *ConsulService `yaml:"consul"`
@@ -39,11 +39,12 @@ type Discovery struct {
 	// API URL for `consul`, `etcd`, `kubernetes` or `docker`, or `unix:/PATH`. If you list several, lbd moves to the
 	// next when one fails. Default: the API on this host, or the API of the pod's cluster.
 	URL []string `yaml:"url" range:"0..8"`
-	// File with the token for the API, or for the `http` server. For `etcd`, it contains `USER:PASSWORD`.
+	// File with the token that lbd sends to the API in `url`, or to the server in `http`. For `etcd`, it contains
+	// `USER:PASSWORD`.
 	TokenFile string `yaml:"token_file"`
-	// PEM file with the CAs that sign the server's certificate. Default: the system's CAs.
+	// PEM file with the CAs that sign the discovery server's certificate. Default: the system's CAs.
 	CA string `yaml:"ca"`
-	// PEM file with the client certificate for the server.
+	// PEM file with the client certificate that lbd presents to the discovery server.
 	Cert string `yaml:"cert"`
 	// PEM file with the private key of the client certificate.
 	Key string `yaml:"key"`

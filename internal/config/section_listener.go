@@ -43,7 +43,8 @@ type Listener struct {
 	Filters []FilterSpec `yaml:"filters"`
 	// Timeouts for all requests to this listener. A key in a route's `timeout` overrides the same key here.
 	Timeout RouteTimeout `yaml:"timeout"`
-	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. For `http` and `https`.
+	// Serve HTTP/2. With `false`, clients over TCP use HTTP/1.1, and gRPC clients fail. This key applies to `http` and
+	// `https` listeners.
 	HTTP2 bool `yaml:"http2" default:"true"`
 	// Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection. Most clients queue further requests,
 	// but Java's HttpClient fails them. A new value applies only to new connections.
@@ -52,8 +53,8 @@ type Listener struct {
 	// but `fetch` in Node.js needs `first`. `auto` selects `first` for requests with `User-Agent: node` or
 	// `Accept-Language: *`.
 	Goaway Goaway `yaml:"goaway" default:"auto" one:"auto|first|last"`
-	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. For protocol
-	// `https`.
+	// Also serve HTTP/3, on the same port over UDP. Responses over TCP announce it with `Alt-Svc`. This key applies to
+	// `https` listeners.
 	HTTP3 bool `yaml:"http3"`
 	// Settings for HTTP/3 handshakes.
 	QUIC *QUIC `yaml:"quic"`
@@ -64,19 +65,19 @@ type Listener struct {
 	// Pool for each server name (SNI) that clients send, for protocol `tls`. `*.db.example` matches all names below
 	// db.example. Other connections go to `pool`, or are closed if that is not set.
 	ServerNames map[string]string `yaml:"server_names" range:"1..100000"`
-	// Pool for each server name (SNI) whose connections are forwarded without decryption. For protocols `https` and
-	// `tls`. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no `tls` section
-	// decrypts nothing, and sends all other connections to `pool`.
+	// Pool for each server name (SNI) whose connections are forwarded without decryption. This key applies to `https`
+	// and `tls` listeners. `*.vpn.example` matches all names below vpn.example. A listener with protocol `tls` but no
+	// `tls` section decrypts nothing, and sends all other connections to `pool`.
 	Passthrough map[string]string `yaml:"passthrough" range:"1..100000"`
 	// Maximum number of open connections to each of the listener's addresses on this node. `limits.connections` applies
 	// as well.
 	Connections int `yaml:"connections" words:"unlimited=0" range:"0..10000000"`
-	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but nodes are then selected by
-	// address alone, so one node gets all connections from a client. Listeners and services that share an address need
-	// the same value.
+	// What to do with IP fragments to a VIP. `drop` discards them. `hash` accepts them, but lbd then ignores ports when
+	// it selects a node, so one node gets all connections from a client. Listeners and services that share an address
+	// need the same value.
 	Fragments Fragments `yaml:"fragments" default:"drop" one:"drop|hash"`
 	// Send backends the normalized path, without `//`, `/../` or needless escapes such as `%61`. Routes always match
-	// the normalized path. For `http` and `https`.
+	// the normalized path. This key applies to `http` and `https` listeners.
 	Normalize bool `yaml:"normalize"`
 	// Time after which a `tcp` or `tls` connection is closed if no data flows in either direction. While output is
 	// waiting for the client, `limits.body_rate` applies instead.
@@ -90,8 +91,8 @@ type Listener struct {
 	// Clients that receive interim responses such as 103 Early Hints. `h2` selects only HTTP/2 clients, because some
 	// HTTP/1 clients mistake a 103 for the final response.
 	EarlyHints EarlyHints `yaml:"early_hints" default:"h2" one:"h2|all|off"`
-	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because a
-	// client that has left looks exactly the same. `serve` sends the response.
+	// What to do when an HTTP/1 client closes its sending side after a request. `abort` cancels the request, because
+	// lbd cannot tell such a client from one that has disconnected. `serve` sends the response.
 	HalfClose HalfClose `yaml:"half_close" default:"abort" one:"abort|serve"`
 	// TCP congestion control for new connections, such as `cubic`. `auto` selects BBR if the kernel permits it, and
 	// otherwise the host's default. HTTP/3 always uses NewReno.
@@ -207,7 +208,7 @@ type QUIC struct {
 	// replay such a request, so backends get it with `Early-Data: 1`, and may respond with 425.
 	EarlyData bool `yaml:"early_data"`
 	// When new clients must prove their address, which costs one round trip. With `auto`, they must do so while a
-	// thread has 512 unfinished handshakes.
+	// thread has at least 512 unfinished handshakes.
 	Retry QUICRetry `yaml:"retry" default:"auto" one:"auto|always"`
 }
 
@@ -222,7 +223,7 @@ const (
 
 // ProxyProtocol lists the networks whose connections begin with a PROXY header.
 type ProxyProtocol struct {
-	// Networks whose connections must begin with a PROXY header. Others must not send one.
+	// Networks whose connections must begin with a PROXY header. Connections from other networks must not send one.
 	From []netip.Prefix `yaml:"from" need:"true"`
 }
 
@@ -231,13 +232,13 @@ type Service struct {
 	Name string `yaml:"-"`
 
 	// VIP and port of the service. It can have a range of ports, such as `192.0.2.10:30000-30100`, or port 0 for all
-	// ports that nothing else binds. In both cases packets keep their destination port, even with `nat`.
+	// ports that nothing else binds. With a range or port 0, packets keep their destination port, even with `nat`.
 	Bind ServiceBind `yaml:"bind" need:"true"`
 	// Transport protocol.
 	Protocol string `yaml:"protocol" default:"tcp" one:"tcp|udp"`
 	// How packets reach the backends. `gue` encapsulates them in UDP, and `ipip` in IP. `l2` sends them without
-	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need no
-	// agent, but they see a node's address instead of the client's, and reply through that node.
+	// encapsulation, to backends on the same LAN. `nat` translates addresses and ports instead: backends then need not
+	// run `lbd agent`, but they see a node's address instead of the client's, and reply through that node.
 	Forward string `yaml:"forward" default:"gue" one:"ipip|gue|l2|nat"`
 	// With `client`, all flows from one client address go to the same backend. Default: each flow is assigned by its
 	// addresses and ports.
@@ -245,8 +246,8 @@ type Service struct {
 	// How long a client keeps its backend after its last packet, even if the pool changes. This key needs `affinity:
 	// client`.
 	AffinityTimeout time.Duration `yaml:"affinity_timeout" default:"5m" range:"1s..18h"`
-	// Time without a packet after which a UDP session, or a TCP connection of a `nat` service, ends. Default: 30s for
-	// UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
+	// Time without a packet after which lbd forgets a UDP session, or a TCP connection to a `nat` service. Default: 30s
+	// for UDP, and 2h4m for TCP, which is longer than the usual keepalive interval.
 	IdleTimeout time.Duration `yaml:"idle_timeout" range:"1s..168h"`
 	// Pool that receives the packets.
 	Pool string `yaml:"pool" need:"true"`

@@ -29,25 +29,26 @@ type Pool struct {
 	// TLS to the backends; `{}` uses the defaults. Default: no TLS.
 	TLS *ClientTLS `yaml:"tls"`
 	// Load-balancing algorithm. `ewma` uses the backends in turn, but avoids busy, slow and failing ones. `maglev` and
-	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for a single writer: it uses only the first
-	// healthy backend in the list, with backups last. When it switches to another backend, it closes the connections to
-	// the others. If the check requires the role `primary`, the current backend stays in use as long as it passes.
+	// `ring_hash` use consistent hashing on the key in `hash`. `first` is for pools in which only one backend may serve
+	// at a time, such as a database's primary. It uses only the first healthy backend in the list, with backups last.
+	// When lbd switches to another backend, it closes the connections to the others. If the check requires the role
+	// `primary`, the current backend stays in use as long as it passes the check.
 	Balance string `yaml:"balance" default:"ewma" one:"ewma|round_robin|least_request|random|maglev|ring_hash|first"`
 	// Key for consistent hashing, for `maglev` and `ring_hash`. Default: the client's address.
 	Hash *HashKey `yaml:"hash"`
 	// Load above which `maglev` and `ring_hash` send a key to another backend. For example, with `1.25x` a backend
 	// takes at most 1.25 times its fair share of the requests in progress. Default: a key always keeps its backend.
 	BoundedLoad Factor `yaml:"bounded_load" range:"1x..1000x"`
-	// Cookie that keeps each client on the same backend. Its name alone is enough:
-	// `sticky: edge`. Default: no sticky sessions.
+	// Cookie that keeps each client on the same backend. `sticky: edge` is short for `sticky: { cookie: edge }`.
+	// Default: no sticky sessions.
 	Sticky *Sticky `yaml:"sticky"`
 	// Limits and timeouts for connections to the backends.
 	Connections PoolLimits `yaml:"connections"`
 	// Time over which a recovered backend's share of requests rises from 10 % to its full weight.
 	SlowStart time.Duration `yaml:"slow_start" range:"0s..1h"`
-	// Minimum share of healthy backends, below which other backends get requests too. lbd adds the backups first. If
-	// there are no backups, it uses all backends, healthy or not. This protects the remaining healthy backends from
-	// overload.
+	// Share of the backends that must be healthy for lbd to use only those. For example, with `50%` and 10 backends,
+	// lbd also uses the backups once fewer than 5 backends are healthy. If no backup is healthy, it uses all 10
+	// backends, healthy or not. This protects the remaining healthy backends from overload.
 	Panic Share `yaml:"panic" words:"off=0%"`
 	// Active health check. Default: none, and every backend counts as healthy.
 	Check *Check `yaml:"check"`
@@ -118,25 +119,27 @@ type Sticky struct {
 	Cookie string `yaml:"cookie" need:"true" short:"true"`
 	// Time without a request after which a session ends. Default: until the browser closes.
 	MaxAge time.Duration `yaml:"max_age" range:"1m..720h"`
-	// How long a draining backend keeps its sessions. After that, their clients move to other backends, and
-	// `drain.timeout` starts for the requests in progress.
+	// How long a draining backend still gets requests from the clients whose cookie names it. After that, these clients
+	// move to other backends, and `drain.timeout` starts for the requests in progress.
 	DrainTimeout time.Duration `yaml:"drain_timeout" default:"15s" range:"0s..24h"`
 }
 
 // PoolLimits bounds a pool's connections.
 type PoolLimits struct {
 	// Maximum number of open connections per backend, summed over all worker processes of a node. With `http2` and
-	// `grpc`, each thread can always open one. If you omit the key, the limit is looser: the default applies to each
-	// process separately, and does not count tunnels, TCP connections or responses of unknown length, such as event
-	// streams.
+	// `grpc`, each thread can always open one connection, even above the limit. If you omit the key, the limit is
+	// looser: the default applies to each process separately, and does not count tunnels, TCP connections or responses
+	// of unknown length, such as event streams.
 	PerBackend int `yaml:"per_backend" default:"1024" range:"1..1000000"`
 	// How long a request waits when a limit is reached, before it gets a 503. During an outage, requests also wait for
-	// a backend to return, but only until the outage has lasted this long.
+	// a backend to return, but only until the outage has lasted this long. For example, with `5s`, a request that
+	// arrives 3 s into an outage waits for at most 2 s.
 	Wait time.Duration `yaml:"wait" default:"10s" range:"0s..5m"`
 	// Maximum number of concurrent requests per backend, summed over all worker processes of a node. 0 means no limit.
 	Requests int `yaml:"requests" range:"0..1000000"`
-	// Limit concurrent requests automatically while the backends are overloaded. Excess requests then wait in lbd,
-	// where regular visitors go first. Setting `requests` or `per_backend` replaces this limit.
+	// Limit concurrent requests automatically while the backends are overloaded. Excess requests then wait in lbd, and
+	// clients that the pool has served in the last 5 minutes go first. Setting `requests` or `per_backend` replaces
+	// this limit.
 	Adaptive bool `yaml:"adaptive" json:",omitzero"`
 	// Maximum number of idle connections per backend and worker process.
 	Idle int `yaml:"idle" default:"1024" range:"0..100000"`
@@ -167,11 +170,11 @@ type Check struct {
 	DNS string `yaml:"dns" json:",omitzero"`
 	// Service name for a gRPC health check; "" checks the whole server.
 	GRPC *string `yaml:"grpc"`
-	// Log in to MySQL or MariaDB. The user alone is enough: `mysql: lbd_check`.
+	// Check a MySQL or MariaDB server by logging in. `mysql: lbd_check` is short for `mysql: { user: lbd_check }`.
 	MySQL *MySQLCheck `yaml:"mysql"`
-	// Log in to PostgreSQL. The user alone is enough: `postgres: lbd_check`.
+	// Check a PostgreSQL server by logging in. `postgres: lbd_check` is short for `postgres: { user: lbd_check }`.
 	Postgres *PostgresCheck `yaml:"postgres"`
-	// Send PING to Redis or Valkey. The role alone is enough: `redis: primary`.
+	// Send PING to Redis or Valkey. `redis: primary` is short for `redis: { role: primary }`.
 	Redis *RedisCheck `yaml:"redis"`
 	// Name of a check that your own Go program defines in `daemon.Program.Checks`.
 	Func string `yaml:"func" json:",omitzero"`
@@ -190,8 +193,8 @@ type Check struct {
 	Send string `yaml:"send" range:"1..4096"`
 	// Text that the reply must contain, in its first 64 KiB for `tcp` or its first 1200 bytes for `udp`.
 	Receive string `yaml:"receive" range:"1..4096"`
-	// Dialogue in place of `send` and `receive`, for `tcp`. Each step first sends and then receives. A `udp` check can
-	// have only one step.
+	// Sequence of messages that a `tcp` check exchanges with the backend, instead of a single `send` and `receive`.
+	// Each step first sends and then receives. A `udp` check can have only one step.
 	Steps []CheckStep `yaml:"steps" range:"1..16"`
 	// Port to check. If it differs from the backend's port, the pool's `protocol`, `tls` and `proxy_protocol` do not
 	// apply to the check. Default: the backend's port.
@@ -201,7 +204,7 @@ type Check struct {
 	// Use TLS for the check, even if the pool has no `tls` or the check uses another port. The certificate is verified
 	// only if the pool has `tls`. A `tcp` check offers no application protocol (ALPN), unless the pool uses HTTP/2.
 	TLS bool `yaml:"tls"`
-	// Fail the check if the backend's certificate expires within this time.
+	// Fail the check if the backend's certificate expires within this time, such as `7d`.
 	Certificate time.Duration `yaml:"certificate" range:"1m..720h"`
 	// Time between two checks of a backend, with 10 % jitter.
 	Interval time.Duration `yaml:"interval" default:"2s" range:"100ms..1h"`
@@ -209,14 +212,16 @@ type Check struct {
 	// quarter of `interval`, at least 100ms.
 	Fast time.Duration `yaml:"fast" range:"100ms..1h"`
 	// Time after which a check without a result fails. A backend that accepted the connection before the timeout counts
-	// as busy instead of down.
+	// as busy instead of down. A busy backend keeps its connections, but gets new requests only if no backend is
+	// healthy.
 	Timeout time.Duration `yaml:"timeout" default:"1s" range:"10ms..1m"`
 	// Successful checks in a row after which a backend is healthy.
 	Rise int `yaml:"rise" default:"2" range:"1..100"`
 	// Failed checks in a row after which a backend is unhealthy.
 	Fall int `yaml:"fall" default:"3" range:"1..100"`
 	// What happens to open connections and requests when a backend goes down. With `keep`, they continue. With `close`,
-	// lbd ends them, so that clients connect to another backend. A backend that is only busy always keeps them.
+	// lbd ends them, so that clients connect to another backend. lbd never ends them if the backend is merely busy, for
+	// example if it answers the check with 429.
 	Down string `yaml:"down" default:"keep" one:"keep|close"`
 }
 
@@ -226,7 +231,7 @@ type CheckStep struct {
 	Send string `yaml:"send" range:"1..4096"`
 	// Bytes to send, as pairs of hexadecimal digits. Spaces are ignored.
 	SendHex string `yaml:"send_hex" range:"2..16384"`
-	// Text that must arrive within 64 KiB after the previous match.
+	// Text that the backend must send. It must appear within 64 KiB after the text that the previous step matched.
 	Receive string `yaml:"receive" range:"1..4096"`
 	// Bytes that must arrive, written like `send_hex`.
 	ReceiveHex string `yaml:"receive_hex" range:"2..16384"`
@@ -279,8 +284,9 @@ type StatusRange struct{ From, To int }
 
 // OutlierPolicy decides when a backend is ejected because its requests fail.
 type OutlierPolicy struct {
-	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. With `max_ejected:
-	// 100%`, a backend is always ejected after this many failures in a row, and failed connections count too.
+	// Minimum number of failed requests (5xx, resets and timeouts) before a backend is ejected. Normally, the backend
+	// must also fail more often than the others. With `max_ejected: 100%`, a backend is always ejected after this many
+	// failures in a row, and failed connections count too.
 	Consecutive5xx int `yaml:"consecutive_5xx" default:"5" range:"1..10000"`
 	// Time after which an ejected backend gets trial requests. The backend returns to the pool when three in a row
 	// succeed.

@@ -43,17 +43,17 @@ func (v *validator) protect(p *ProtectSettings) (files []fileGroup) {
 type BanRule struct {
 	Name string `yaml:"-"`
 
-	// Statuses of the responses that count, such as 401 and 429.
+	// Response statuses that count towards a ban, such as 401 and 429.
 	Statuses Statuses `yaml:"statuses" need:"true"`
-	// Number of such responses to one client that causes a ban. Each node counts separately.
+	// Number of responses with a status in `statuses` after which a client is banned. Each node counts separately.
 	Responses int `yaml:"responses" need:"true" range:"1..1000000"`
-	// Time window in which the responses are counted, starting with the first one.
+	// Time window in which a client's responses are counted. The window opens with the first response that counts.
 	Within time.Duration `yaml:"within" default:"1m" range:"1s..1h"`
 	// Duration of the ban.
 	For time.Duration `yaml:"for" default:"10m" range:"1s..720h"`
 	// Largest share of the active clients that the rule may ban. If more clients than this exceed the rule's limit, the
-	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. The rule never pauses
-	// because of fewer than 5 clients, or if the value is 100%.
+	// site is probably at fault, so the rule lifts its recent bans and pauses for 10 minutes. At least 5 clients must
+	// exceed the limit before the rule pauses. With 100%, it never pauses.
 	MaxBanned Share `yaml:"max_banned" default:"25%"`
 	// Only list the clients in `lbctl ban list`, and continue to serve them.
 	DryRun bool `yaml:"dry_run"`

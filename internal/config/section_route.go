@@ -29,7 +29,7 @@ type Route struct {
 	Pool string `yaml:"pool"`
 	// Pools that share the requests, each with its weight, such as `{ app: 90, canary: 10 }`.
 	Split []WeightedRef `yaml:"split" by:"Pool" range:"1..64"`
-	// Move the requests of a split to its canary in steps, or back if the canary performs worse.
+	// Shift the requests of a `split` to its canary pool in steps, and shift them back if the canary performs worse.
 	Promote *Promote `yaml:"promote"`
 	// Redirect to another URL.
 	Redirect *Redirect `yaml:"redirect"`
@@ -121,7 +121,8 @@ type Match struct {
 	// Names of listeners, one of which must receive the request.
 	Listener []string `yaml:"listener"`
 	Conditions
-	// Conditions that exclude requests from the match. A request is excluded if it meets all keys of any one entry.
+	// Conditions that exclude requests from the match. A request is excluded if it meets all the conditions in at least
+	// one entry of the list.
 	Not []Conditions `yaml:"not" range:"1..100"`
 }
 
@@ -138,16 +139,17 @@ type Conditions struct {
 	// connection without a server name never matches.
 	SNI []string `yaml:"sni"`
 	// Path prefix, in whole segments: `/api` matches /api/x, but not /apix. `=/x` matches the exact path, and `~REGEX`
-	// is a regular expression (RE2). In a list, any one entry must match.
+	// is a regular expression (RE2). If you list several paths, one match is enough.
 	Path []string `yaml:"path"`
 	// Request methods, one of which the request must have.
 	Method []string `yaml:"method"`
 	// Request headers, all of which must match. For each header, write its exact value, `~REGEX`, a list of such
 	// alternatives, `true` (present) or `false` (absent).
 	Header map[string]Values `yaml:"header"`
-	// Query parameters, with values as in `header`. They are unescaped before the comparison.
+	// Query parameters that the request must match, by name. Write their values in the same way as in `header`. lbd
+	// decodes the request's percent escapes before it compares.
 	Query map[string]Values `yaml:"query"`
-	// Cookies, with values as in `header`.
+	// Cookies that the request must match, by name. Write their values in the same way as in `header`.
 	Cookie map[string]Values `yaml:"cookie"`
 }
 
@@ -184,11 +186,11 @@ type FilterSpec struct {
 
 // FilterConditions select the requests to which a filter applies.
 type FilterConditions struct {
-	// Apply the filter beside this key only to requests that match. It has the same keys as a route's `match`. In a
-	// list, any one entry must match.
+	// Apply the filter in this list item only to requests that match these conditions. They use the same keys as a
+	// route's `match`. If you give a list of conditions, one matching entry is enough.
 	When []Match `yaml:"when" range:"1..100"`
-	// Skip the filter beside this key for requests that match. It has the same form as `when`, and takes precedence
-	// over it.
+	// Skip the filter in this list item for requests that match these conditions. Write them as in `when`. A request
+	// that matches both `when` and `unless` skips the filter.
 	Unless []Match `yaml:"unless" range:"1..100"`
 }
 
@@ -197,11 +199,12 @@ func (c *FilterConditions) IsConditional() bool { return len(c.When)+len(c.Unles
 
 // RouteTimeout bounds the phases of a request.
 type RouteTimeout struct {
-	// Time from the end of the request until the response headers arrive, in the last attempt. If you omit the key, two
-	// kinds of requests can take 10m: POSTs that are not retried, and requests for event streams.
+	// How long lbd waits for the response headers in the last attempt, counted from the end of the request. If you omit
+	// the key, two kinds of requests may wait for up to 10m: POSTs that are not retried, and requests for event
+	// streams.
 	Request time.Duration `yaml:"request" default:"60s" range:"1ms..24h"`
-	// Time until the response headers arrive, in an attempt that can still be retried. `retry.on` must contain
-	// `timeout`. Default: same as `request`.
+	// How long lbd waits for the response headers before it retries the request. This applies only if the request can
+	// still be retried, and `retry.on` must contain `timeout`. Default: same as `request`.
 	Attempt time.Duration `yaml:"attempt" range:"1ms..24h"`
 	// Longest pause in a request or response body. If you omit the key, a response of unknown length, such as an event
 	// stream, can pause for 10m.

@@ -20,8 +20,9 @@ type cacheSettings struct {
 	// If a response states no lifetime, derive one from Last-Modified. The lifetime is a tenth of the time since
 	// that date, but at most a day.
 	Heuristic bool `yaml:"heuristic"`
-	// When the cache may serve stale responses. A response's own directives for this take precedence. These settings
-	// do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or no-cache.
+	// When the cache may serve stale responses. The directives stale-while-revalidate and stale-if-error in a response
+	// take precedence. These settings do not apply to responses with s-maxage, must-revalidate, proxy-revalidate or
+	// no-cache.
 	Stale staleSettings `yaml:"stale"`
 	// Maximum size of a stored response. If a response is larger than an eighth of the cache, lbd stores only the
 	// parts that clients ask for in range requests.
@@ -29,8 +30,9 @@ type cacheSettings struct {
 	// Parts of a request that make up the cache key, in addition to the scheme, host, path and query.
 	Key keySettings `yaml:"key"`
 	// What happens to cookies that are not in `key`. With `drop`, lbd removes them from GET and HEAD requests to the
-	// backend. `ttl` then applies to these requests too, and their responses cannot replace the dropped cookies. Other
-	// methods and WebSockets keep their cookies. Use `unless` to exempt logged-in users.
+	// backend. `ttl`, which normally excludes requests with cookies, then applies to them too. The backend's response
+	// cannot overwrite the removed cookies in the browser. Other methods and WebSockets keep their cookies. Use
+	// `unless` to let logged-in users bypass the cache.
 	Cookies string `yaml:"cookies" default:"keep" one:"keep|drop"`
 	// Add the response header Cache-Status (RFC 9211), which shows how the cache handled the request.
 	Status bool `yaml:"status" default:"true"`

@@ -12,7 +12,8 @@ import (
 
 // Compress responses for clients that accept it.
 type compressSettings struct {
-	// Encodings to offer, in order of preference. The order decides if the client accepts several equally.
+	// Encodings to offer, in order of preference. If the client likes several encodings equally, lbd uses the one that
+	// is listed first.
 	Encodings []string `yaml:"encodings" default:"zstd,br,gzip" one:"zstd|br|gzip" range:"1..3"`
 	// Minimum response size. Smaller responses are not compressed.
 	Min config.Bytes `yaml:"min" default:"1KiB" range:"0B..1GiB"`

@@ -27,16 +27,16 @@ type rateLimitSettings struct {
 	InFlight int `yaml:"in_flight" range:"1..1000000"`
 	// Which requests share a limit. With `client`, each IPv4 address or IPv6 network (`protect.ipv6_prefix`) has its
 	// own limit. With `header:NAME`, each value of that header has its own limit. With `route`, all requests on the
-	// route share one. With a text that contains placeholders, such as `{query.key|client}`, each expanded value has
-	// its own limit. Spaces, separators and the authentication scheme are ignored when values are compared. A request
-	// that repeats the header with a different value gets a 400. All requests without a value share one limit; use
-	// `when` to exempt them.
+	// route share one limit. With a text that contains placeholders, such as `{query.key|client}`, each expanded value
+	// has its own limit. Spaces, separators and the authentication scheme (such as `Bearer`) are ignored when values
+	// are compared. A request that repeats the header with a different value gets a 400. All requests without a value
+	// share one limit; use `when` to exempt them.
 	By string `yaml:"by" default:"client"`
 	// Where requests are counted. With `node`, each node applies the limit separately. With `cluster`, the limit
 	// applies to all nodes together: each key (see `by`) has an owner node, which counts its requests. If the owner
-	// does not answer within 5 ms, a node decides one request for that key by its own share of the limit. After
-	// another 200 ms it decides all of them that way. The nodes connect to each other on the port of `cluster.bind`
-	// plus one.
+	// does not answer within 5 ms, the asking node checks one request for that key against its own share of the limit,
+	// while further requests wait. After another 200 ms without an answer, it checks all requests against that share.
+	// The nodes connect to each other on the port of `cluster.bind` plus one.
 	Over string `yaml:"over" default:"node" one:"node|cluster"`
 	// Name of a shared limit. Filters with the same name count their requests together, on any listener or route. They
 	// must have the same `per_second`, `by` and `over`. Default: the filter counts on its own.

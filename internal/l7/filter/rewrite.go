@@ -21,7 +21,8 @@ type rewriteSettings struct {
 	// may contain placeholders. With `regex`, `$1` stands for the first capture group. Anything after a `?` replaces
 	// the query, and `{query}` there stands for the client's original query.
 	To string `yaml:"to"`
-	// Changes to the query parameters. They are applied after `to`, and also if the path does not match.
+	// Changes to the query parameters. lbd applies them after `to`. They apply even if the path does not match `prefix`
+	// or `regex`.
 	Query queryEdits `yaml:"query"`
 	// Host header that the backend receives. It may contain placeholders. Default: unchanged.
 	Host string `yaml:"host"`
