@@ -150,12 +150,9 @@ func (b *Budget) streamWindow(network netip.Addr) int64 {
 	return min(b.limit/4/pausedStreams, maxStreamWindow)
 }
 
-// cause returns ErrMemory if the budget has ended the connection, and otherwise err.
-func (b *Budget) cause(c *charge, err error) error {
+// hasEvicted reports whether the budget has ended the connection.
+func (b *Budget) hasEvicted(c *charge) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if c.evicted {
-		return ErrMemory
-	}
-	return err
+	return c.evicted
 }

@@ -104,7 +104,13 @@ func (c *Conn) ended() {
 	c.user.Closed(c.cause(context.Cause(c.raw.Context())))
 }
 
-func (c *Conn) cause(err error) error { return c.unread.budget.cause(&c.unread.charge, err) }
+// cause returns ErrMemory if the budget has ended the connection, and otherwise err.
+func (c *Conn) cause(err error) error {
+	if c.unread.budget.hasEvicted(&c.unread.charge) {
+		return ErrMemory
+	}
+	return err
+}
 
 // Close ends the connection with an error code of the application. The user then gets Closed, but no
 // further events of streams. Responses that the client has not acknowledged are lost.

@@ -95,7 +95,12 @@ func (s *Socket) begin(ctx context.Context, client *quicgo.ClientInfo) (context.
 		return nil, errRefused
 	}
 	h.network, h.unread = policy.Client, &unread{budget: s.options.Budget, streams: map[quicgo.StreamID]*unreadStream{}}
-	context.AfterFunc(ctx, h.unread.end)
+	context.AfterFunc(ctx, func() {
+		h.unread.end()
+		if s.options.Budget.hasEvicted(&h.unread.charge) {
+			s.options.Evicted()
+		}
+	})
 	h.stopWatch = context.AfterFunc(ctx, func() {
 		err := context.Cause(ctx)
 		if e, ok := errors.AsType[*quicgo.TransportError](err); ok && e.ErrorCode.IsCryptoError() {

@@ -43,6 +43,8 @@ type Options struct {
 	Count func(Result)
 	// Failed reports a handshake that TLS has ended.
 	Failed func(Failure)
+	// Evicted reports a connection that the Budget has ended, whether or not Accepted has received it.
+	Evicted func()
 
 	Handshake time.Duration // limit for the handshake
 	Idle      time.Duration // connections without packets for this time end

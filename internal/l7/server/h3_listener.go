@@ -54,7 +54,7 @@ func (t *Thread) listenH3(listener string, fd int, ids ConnectionIDs) error {
 	}
 	timeouts := &t.H3.Timeouts
 	o := quic.Options{
-		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.Loop, Budget: &t.Server.Unread,
+		TLS: &tls.Config{GetConfigForClient: a.configFor}, Loop: t.Loop, Budget: &t.Server.Unread, Evicted: a.countEvicted,
 		Admit: a.policyFor, Accepted: a.accepted, Count: a.countHandshake, Failed: a.handshakeFailed, Forwarded: a.countForwarded,
 		Drops: a.drops, Secret: ids.Secret, Node: ids.Node, Steered: ids.Steered, Number: ids.Socket,
 		Handshake: t.Server.Timeouts.Handshake, Idle: timeouts.idle,
@@ -149,6 +149,11 @@ func (a *listenerH3) policyFor(peer netip.AddrPort) quic.Policy {
 
 func (a *listenerH3) countHandshake(r quic.Result) {
 	a.thread.Tally.Event("lbd_quic_handshakes_total", "result", string(r), "", "")
+}
+
+// countEvicted counts a connection that the memory budget has ended.
+func (a *listenerH3) countEvicted() {
+	a.thread.Loop.Post(func() { a.thread.countRejected(a.listener, lb.MemoryLimit) })
 }
 
 // handshakeFailed records a TLS failure in the same way as for TCP.

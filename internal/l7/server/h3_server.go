@@ -373,9 +373,6 @@ func (c *ServerH3) Closed(err error) {
 	c.State = ClosedH3
 	c.thread.Loop.Stop(&c.timer)
 	c.endStreams(func(st *streamH3) { st.fail(abortH3(err)) })
-	if err == quic.ErrMemory {
-		c.thread.countRejected(c.client.Listener, lb.MemoryLimit)
-	}
 	c.thread.Clients.remove(c)
 	c.thread.H3.lost.Add(c.Conn.Lost())
 	c.thread.H3.open.Add(-1)
