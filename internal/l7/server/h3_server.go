@@ -10,6 +10,7 @@ import (
 	"github.com/cirque-lb/lb/internal/l7/h2"
 	"github.com/cirque-lb/lb/internal/l7/h3"
 	"github.com/cirque-lb/lb/internal/l7/loop"
+	"github.com/cirque-lb/lb/internal/l7/memlimit"
 	"github.com/cirque-lb/lb/internal/l7/quic"
 	"github.com/cirque-lb/lb/l7"
 )
@@ -201,7 +202,7 @@ func (c *ServerH3) Expired(*loop.Timer) {
 		c.State, c.idleSince = GoneAwayH3, c.thread.Loop.Now()
 		c.sendGoaway(c.nextID)
 	case c.State == GoneAwayH3 && len(c.Streams) == 0:
-		if !c.stillSends() {
+		if !c.stillSends() && !c.waitsForClient() {
 			c.close(h3.NoError, "")
 			return
 		}
@@ -237,6 +238,21 @@ const (
 	QuietChecksH3 = 5
 	FullPacketH3  = 1200 // bytes
 )
+
+// maxClientWaitH3 limits how long a draining worker waits for a client to close a connection without requests. Browsers
+// never close it, so each upgrade takes this long. With a minute, idle connections would make a worker count as
+// lingering, and the supervisor would evict older workers that still serve downloads.
+const maxClientWaitH3 = 15 * time.Second
+
+// waitsForClient reports whether a draining worker still leaves it to the client to close the connection. Only the client
+// knows when that is safe: it may not have read a response that it has acknowledged, and its next request may be stuck
+// in the network. The wait ends early if memory is short, or if the drain would otherwise reach its deadline.
+func (c *ServerH3) waitsForClient() bool {
+	t := c.thread
+	return t.Draining && t.Engine.Memory.Level.Load() == memlimit.Normal &&
+		t.Loop.Now()-c.idleSince < min(maxClientWaitH3, t.BusyGrace) &&
+		time.Until(time.Unix(0, t.Server.end.Load())) > t.H3.Timeouts.Leave
+}
 
 // stillSends reports whether responses may still be on their way although their streams have ended. The transport
 // buffers up to 64 KiB per response, which a close would discard.

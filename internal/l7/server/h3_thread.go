@@ -55,7 +55,7 @@ type TimeoutsH3 struct {
 	LateEnd time.Duration
 	// GoawayDelay is the time between the first GOAWAY, which still allows new requests, and the final one.
 	GoawayDelay time.Duration
-	// Leave is how long a draining connection stays open after its last output.
+	// Leave is how long a draining connection stays open after its last output. See also maxClientWaitH3.
 	Leave time.Duration
 	// flush is the longest that a draining connection may keep sending after its last stream has ended.
 	flush time.Duration

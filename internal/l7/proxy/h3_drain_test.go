@@ -1,0 +1,146 @@
+package proxy
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	quicgo "github.com/quic-go/quic-go"
+	"github.com/quic-go/quic-go/http3"
+
+	"github.com/cirque-lb/lb/internal/l7/server"
+	"github.com/cirque-lb/lb/internal/testing/quictest"
+	"github.com/cirque-lb/lb/internal/testing/testenv"
+)
+
+// stallH3 is how long a client stalls. It exceeds the shortest wait of a drain, which is 6 s.
+const stallH3 = 6500 * time.Millisecond
+
+// stallLab has one HTTP/3 connection whose packets pass a relay. Its client repeats no request.
+type stallLab struct {
+	*labH3
+	conn   *http3.ClientConn
+	resume atomic.Int64 // when the stall ends, in Unix nanoseconds
+}
+
+// startStallLab starts a lab whose relay drops or delays all packets in a stall. A request for /stall begins a stall and
+// an upgrade before it gets its response.
+func startStallLab(t *testing.T, drops bool) *stallLab {
+	l := new(stallLab)
+	started := make(chan bool)
+	defer close(started)
+	backend := startBackend(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/stall" {
+			<-started
+			l.stall(stallH3)
+			l.upgrade()
+		}
+		io.WriteString(w, "ok")
+	})
+	l.labH3 = startLabH3(t, labOptions{}, listenerTLS("", backend))
+	l.relay(func(d *quictest.Datagram) {
+		if left := time.Until(time.Unix(0, l.resume.Load())); left > 0 {
+			d.Drop, d.Delay = drops, left
+		}
+	})
+	config := &quicgo.Config{HandshakeIdleTimeout: patience, MaxIdleTimeout: time.Minute}
+	conn, err := quicgo.DialAddr(t.Context(), l.udp, l.tlsConfig(), config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.CloseWithError(0, "") })
+	l.conn = new(http3.Transport).NewClientConn(conn)
+	exchangeH3(t, &http.Client{Transport: l.conn}, newRequest(t, "GET", "/", nil))
+	l.await(func() (acknowledged bool) {
+		(&packetsH3{labH3: l.labH3}).onServer(func(s *server.ServerH3) { acknowledged = s.Conn.InFlight() < 2*server.FullPacketH3 })
+		return acknowledged
+	})
+	return l
+}
+
+func (l *stallLab) stall(d time.Duration) { l.resume.Store(time.Now().Add(d).UnixNano()) }
+
+// upgrade drains the proxy as an old worker with the default drain.timeout and drain.linger.
+func (l *stallLab) upgrade() {
+	l.proxy.Drain(time.Now().Add(30*time.Second), time.Now().Add(time.Hour))
+}
+
+func (l *stallLab) wantDoneWithin(d time.Duration) {
+	l.t.Helper()
+	select {
+	case <-l.proxy.Done():
+	case <-time.After(d):
+		l.t.Errorf("the drain has not ended within %v", d)
+	}
+}
+
+func TestAnUpgradeWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
+	testenv.NeedThorough(t, "stalls clients for over 6 s")
+	t.Parallel()
+	unacknowledged := func(t *testing.T, l *stallLab) {
+		if _, body := exchangeH3(t, &http.Client{Transport: l.conn}, newRequest(t, "GET", "/stall", nil)); body != "ok" {
+			t.Errorf("got %q", body)
+		}
+	}
+	late := func(t *testing.T, l *stallLab) {
+		l.stall(stallH3)
+		l.upgrade()
+		_, err := l.conn.RoundTrip(newRequest(t, "POST", "/", nil))
+		if e, ok := errors.AsType[*http3.Error](err); !ok || e.ErrorCode != http3.ErrCodeRequestRejected {
+			t.Errorf("got %v, want a rejection that lets the client repeat the request", err)
+		}
+	}
+	unread := func(t *testing.T, l *stallLab) {
+		res, err := l.conn.RoundTrip(newRequest(t, "GET", "/", nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer res.Body.Close()
+		l.upgrade()
+		time.Sleep(stallH3)
+		if body, err := io.ReadAll(res.Body); err != nil || string(body) != "ok" {
+			t.Errorf("got %q, %v", body, err)
+		}
+	}
+	for _, test := range []struct {
+		name  string
+		drops bool
+		run   func(*testing.T, *stallLab)
+	}{
+		{"the response is delayed", false, unacknowledged},
+		{"the response is dropped", true, unacknowledged},
+		{"GOAWAY and a request are delayed", false, late},
+		{"GOAWAY and a request are dropped", true, late},
+		{"the response is acknowledged but unread", false, unread},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			l := startStallLab(t, test.drops)
+			test.run(t, l)
+			l.wantDoneWithin(30 * time.Second)
+		})
+	}
+}
+
+// After drain.timeout, the worker would count as lingering, and could push out an older one that still has work.
+func TestAVanishedHTTP3ClientDoesNotMakeAWorkerLinger(t *testing.T) {
+	testenv.NeedThorough(t, "waits for 16 s")
+	t.Parallel()
+	l := startStallLab(t, true)
+	l.stall(time.Hour)
+	l.upgrade()
+	l.wantDoneWithin(29 * time.Second)
+}
+
+func TestAVanishedHTTP3ClientDoesNotDelayAStopUntilItsDeadline(t *testing.T) {
+	testenv.NeedThorough(t, "waits for 10 s")
+	t.Parallel()
+	l := startStallLab(t, true)
+	l.stall(time.Hour)
+	l.upgrade()
+	l.drainUntil(time.Now().Add(15 * time.Second))
+	l.wantDoneWithin(15 * time.Second)
+}
