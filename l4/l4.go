@@ -86,6 +86,7 @@ type Datapath struct {
 	options    Options
 	boot       steering.BootID
 	network    *netlink.Handle // in the network namespace of Open
+	pinsLock   *os.File        // see pins.lock; nil if this process does not use the pins
 	kernel     *kernel         // nil if the fast path is off or failed to load
 	attach     *attacher
 	monitor    *netdev.Monitor
@@ -187,11 +188,12 @@ func (d *Datapath) open() (err error) {
 	if err != nil {
 		return err
 	}
-	if why := d.load(); why != "" {
-		if d.options.Replaces && d.options.Mode != lb.FastpathOff && pinsIn(d.options.Pins).anyAttached() {
-			return fmt.Errorf("%w: %s", ErrNoTakeover, why)
+	if err := d.load(); err != nil {
+		ownsPins := d.options.Mode != lb.FastpathOff && !errors.Is(err, errPinsInUse)
+		if d.options.Replaces && ownsPins && pinsIn(d.options.Pins).anyAttached() {
+			return fmt.Errorf("%w: %v", ErrNoTakeover, err)
 		}
-		d.disable(why)
+		d.disable(err.Error())
 	} else {
 		d.keepingCarriers(d.attachAll)
 		d.done.Go(d.runRefresh)
@@ -229,22 +231,26 @@ func (d *Datapath) startHeartbeats() {
 	}
 }
 
-// load loads the programs and maps into the kernel. It returns "" on success, and otherwise the reason for the failure.
-func (d *Datapath) load() (why string) {
+// load loads the programs and maps into the kernel. An error tells the operator why the fast path is off.
+func (d *Datapath) load() (err error) {
 	if d.options.Mode == lb.FastpathOff {
-		return "fastpath.mode is off"
+		return errors.New("fastpath.mode is off")
 	}
 	_ = rlimit.RemoveMemlock() // needed before Linux 5.11; if it fails, loading reports that
 	if why := missingPrivilege(); why != "" {
-		return why
+		return errors.New(why)
 	}
 	p := pinsIn(d.options.Pins)
 	if err := p.open(); err != nil {
-		return err.Error()
+		return err
+	}
+	d.pinsLock, err = p.lock()
+	if err != nil {
+		return err
 	}
 	k, adopted, err := p.load(d.options)
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	d.migration, err = p.migrationTo(k)
 	if err == nil {
@@ -261,7 +267,7 @@ func (d *Datapath) load() (why string) {
 		d.migration.close()
 		d.migration = nil
 		k.close()
-		return err.Error()
+		return err
 	}
 	if d.applied.node.Flags&bpf.NodeCapturing != 0 { // the process that captured has died
 		d.applied.node.Flags &^= bpf.NodeCapturing
@@ -269,7 +275,7 @@ func (d *Datapath) load() (why string) {
 	}
 	d.kernel, d.report.Adopted = k, adopted
 	d.attach = newAttacher(p, d.network)
-	return ""
+	return nil
 }
 
 // missingPrivilege returns the privilege that this process lacks to load the fast path, or "" if nothing is missing. As
@@ -520,6 +526,9 @@ func (d *Datapath) close() error {
 	if d.kernel != nil {
 		errs = append(errs, d.kernel.close())
 	}
+	if d.pinsLock != nil {
+		errs = append(errs, d.pinsLock.Close())
+	}
 	if d.monitor != nil {
 		d.monitor.Close()
 	}
@@ -533,8 +542,14 @@ func (d *Datapath) close() error {
 }
 
 // Detach removes everything that a Datapath with these options left in the kernel: links,
-// maps, VIP routes and sysctls.
+// maps, VIP routes and sysctls. It fails without a change if an open Datapath uses the same pins.
 func Detach(o Options) error {
+	switch lock, err := pinsIn(o.Pins).lock(); {
+	case err == nil:
+		defer lock.Close()
+	case errors.Is(err, errPinsInUse): // with any other error, such as a missing directory, there may still be routes to remove
+		return err
+	}
 	network, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
 		return fmt.Errorf("open netlink: %w", err)

@@ -76,6 +76,31 @@ func TestAnUpgradeFailsIfItCannotTakeOverThePrograms(t *testing.T) {
 	c.echo()
 }
 
+// The default directory of the pins depends only on the node's name, so two daemons on one host can have the same.
+func TestASecondDaemonLeavesThePinsOfTheFirstAlone(t *testing.T) {
+	testenv.SkipIfShort(t)
+	t.Parallel()
+	s := newSite(t, 1)
+	n := s.nodes[0]
+	s.arriveAt(n)
+	s.steer(s.only(n))
+	second := l4.Options{Pins: n.options.Pins, RunDir: t.TempDir(), Replaces: true}
+	s.check(n.ns.Do(func() error {
+		d, err := l4.Open(second)
+		if err != nil {
+			return err
+		}
+		if r := d.Report(); r.Adopted || !strings.Contains(r.Sockets.Why, "fastpath.pins") {
+			t.Errorf("the second daemon reports %+v", r)
+		}
+		return errors.Join(d.Apply(steering.Steering{}), d.Close())
+	}))
+	if err := n.ns.Do(func() error { return l4.Detach(second) }); err == nil || attached(n) == 0 {
+		t.Errorf("the second daemon has detached the programs of the first: %v", err)
+	}
+	s.dial(vip4).echo()
+}
+
 func TestADaemonLoadsOnlyTheProgramsThatItCanAttach(t *testing.T) {
 	testenv.SkipIfShort(t)
 	t.Parallel()

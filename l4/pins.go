@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
@@ -86,6 +87,38 @@ func (p pins) open() error {
 		return fmt.Errorf("%s is not on a bpffs", p.dir)
 	}
 	return nil
+}
+
+// errPinsInUse means that another process holds the lock on the pins.
+var errPinsInUse = errors.New("another lbd is using it; stop that lbd, or set a different fastpath.pins")
+
+// A process that has just exited or upgraded may have left the lock to a child, which holds it until it executes its own
+// binary. So lock tries again for 2 s.
+const (
+	lockTries = 100
+	lockPause = 20 * time.Millisecond
+)
+
+// lock reserves the pins of all layouts until the caller closes the file, exits or executes another binary. Two daemons
+// with the same maps would overwrite each other's listening sockets, so that one would serve the other's clients.
+func (p pins) lock() (*os.File, error) {
+	dir, err := os.Open(p.base())
+	if err != nil {
+		return nil, err
+	}
+	for range lockTries {
+		err = unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if err != unix.EWOULDBLOCK {
+			break
+		}
+		err = errPinsInUse
+		time.Sleep(lockPause)
+	}
+	if err != nil {
+		dir.Close()
+		return nil, fmt.Errorf("lock %s: %w", p.base(), err)
+	}
+	return dir, nil
 }
 
 func onBPFFS(path string) bool {

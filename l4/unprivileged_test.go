@@ -14,7 +14,7 @@ func TestWithoutPrivilegesTheReasonIsThatTheFastPathNeedsRoot(t *testing.T) {
 	}
 	var why string
 	err := privilege.As(user, func() error {
-		why = (&Datapath{options: Options{Pins: "/lbd-test/pins"}}).load()
+		why = (&Datapath{options: Options{Pins: "/lbd-test/pins"}}).load().Error()
 		return nil
 	})
 	if err != nil || why != "it needs root" {
