@@ -37,6 +37,10 @@ const (
 	// backends have, the more rarely the monitor tries again.
 	collapseHold = 10
 	maxHold      = 5 * time.Minute
+	// If the other backends have carried a suspended backend's requests for roomProvenAfter, they have room. A collapse
+	// within the next roomProvenFor then has another cause, such as a stalled database, and starts no such hold.
+	roomProvenAfter = 15 * time.Second
+	roomProvenFor   = 2 * time.Minute
 
 	recentSpan   = 8    // samples in the recent latency
 	failingSpan  = 32   // samples in the recent failure rate
@@ -56,6 +60,8 @@ type poolLoad struct {
 	givingUp         float64       // the fraction of recent clients that gave up waiting
 	collapsedAt      time.Duration // when the current collapse began; 0 if there is none
 	heldUntil        time.Duration // see overloadHold and collapseHold
+	sparingSince     time.Duration // the last time at which no backend was spared
+	hasRoomUntil     time.Duration // see roomProvenAfter
 	noEjectionBefore time.Duration
 	plateau          plateau
 	looksQueued      bool // the latency indicates a queue; see judgeLatency
@@ -67,6 +73,7 @@ func (m *Monitor) IsOverloaded() bool { return m.isOverloaded.Load() }
 // observeLoad takes a sample from a backend that is not suspended, and reports whether the sample ended any ejections.
 func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bool) (changed bool) {
 	l := &m.load
+	isSparing := m.suspended > 0 && !l.looksQueued && !m.IsOverloaded()
 	l.usualFailing += (l.failing - l.usualFailing) / (4 * failingSpan)
 	l.failing *= 1 - 1.0/failingSpan
 	switch {
@@ -78,10 +85,10 @@ func (m *Monitor) observeLoad(s *Stats, now time.Duration, o *Outcome, failed bo
 	case o.Latency >= 0 && o.Result != Rejected && !s.isLongPoll(o):
 		isHealthy := m.suspended == 0 && s.slowness.Load() == 0 && !s.IsObserved()
 		l.addLatency(o.Latency+o.Queued, now, isHealthy)
-		l.plateau.add(o, now, m.suspended > 0 && !l.looksQueued && !m.IsOverloaded())
+		l.plateau.add(o, now, isSparing)
 	}
 	l.judgeLatency(m.suspended > 0)
-	l.holdAfterCollapse(o, now)
+	l.holdAfterCollapse(o, now, isSparing)
 
 	// A request that had its backend to itself was in no queue, however long it took.
 	mayHaveQueued := o.Ahead > 0 || s.Waiting() > 0 || o.Queued > 0
@@ -159,7 +166,12 @@ func (l *poolLoad) judgeLatency(hasSuspended bool) {
 }
 
 // holdAfterCollapse extends the overload while most clients give up; see collapseHold.
-func (l *poolLoad) holdAfterCollapse(o *Outcome, now time.Duration) {
+func (l *poolLoad) holdAfterCollapse(o *Outcome, now time.Duration, isSparing bool) {
+	if !isSparing {
+		l.sparingSince = now
+	} else if now-l.sparingSince > roomProvenAfter {
+		l.hasRoomUntil = now + roomProvenFor
+	}
 	l.givingUp *= 1 - 1.0/failingSpan
 	if o.Result == Abandoned {
 		l.givingUp += 1.0 / failingSpan
@@ -169,7 +181,7 @@ func (l *poolLoad) holdAfterCollapse(o *Outcome, now time.Duration) {
 		l.collapsedAt = 0
 	case l.collapsedAt > 0:
 		l.heldUntil = max(l.heldUntil, now+min(collapseHold*(now-l.collapsedAt), maxHold))
-	case l.looksQueued && l.plateau.mayStemFromSparing(durationOf(l.recent.value), now):
+	case l.looksQueued && now >= l.hasRoomUntil && l.plateau.mayStemFromSparing(durationOf(l.recent.value), now):
 		l.collapsedAt = now
 	}
 }

@@ -1,6 +1,7 @@
 package balance
 
 import (
+	"math/rand/v2"
 	"testing"
 	"time"
 )
@@ -127,21 +128,49 @@ func TestAPlateauEndsWhenTheDatabaseRecovers(t *testing.T) {
 	}
 }
 
-func TestOnlyMoreCapacityEndsTheHoldAfterACollapse(t *testing.T) {
-	for added, want := range []bool{true, false} {
+func TestAFewImpatientClientsDoNotEndAPlateau(t *testing.T) {
+	p := plateau{level: 500 * time.Millisecond}
+	random := rand.New(rand.NewPCG(1, 0))
+	for now := time.Duration(0); now < 10*time.Minute; now += 100 * time.Millisecond {
+		o := Outcome{Latency: 500 * time.Millisecond}
+		if random.IntN(20) == 0 {
+			o.Result = Abandoned
+		}
+		p.add(&o, now, true)
+	}
+	if p.level == 0 {
+		t.Error("the level is lost")
+	}
+}
+
+func TestTheHoldAfterACollapse(t *testing.T) {
+	for name, c := range map[string]struct {
+		spared, collapsed, recovered time.Duration // the three phases, in seconds
+		added                        int           // new backends
+		want                         bool
+	}{
+		"lasts for a while":                   {spared: 1, collapsed: 10, recovered: 60, want: true},
+		"ends after ten times the collapse":   {spared: 1, collapsed: 10, recovered: 100},
+		"ends after five minutes":             {spared: 1, collapsed: 60, recovered: 301},
+		"ends with a new backend":             {spared: 1, collapsed: 10, recovered: 60, added: 1},
+		"does not begin if the pool had room": {spared: 20, collapsed: 10, recovered: 60},
+		"does not begin if none was spared":   {collapsed: 10, recovered: 60},
+	} {
 		p := newTimedPool(1)
-		p.setStanding(p.backends[1].Stats, suspended)
-		p.respond(time.Second, 50)
+		if c.spared > 0 {
+			p.setStanding(p.backends[1].Stats, suspended)
+		}
+		p.respond(c.spared*time.Second, 50)
 		p.respond(time.Second, 2000) // the queue has grown
-		for range 2000 {
-			p.now += 5 * time.Millisecond
+		p.setStanding(p.backends[1].Stats, suspended)
+		for end := p.now + c.collapsed*time.Second; p.now < end; p.now += 5 * time.Millisecond {
 			p.Observe(p.backends[0].Stats, p.now, &Outcome{Result: Abandoned, Latency: 3 * time.Second, Ahead: 50})
 		}
-		p.respond(time.Minute, 50)
-		p.Configure(Policy{}, append(p.backends, candidates(1)[:added]...))
+		p.respond(c.recovered*time.Second, 50)
+		p.Configure(Policy{}, append(p.backends, candidates(1)[:c.added]...))
 		p.respond(time.Second, 50)
-		if got := p.IsOverloaded(); got != want {
-			t.Errorf("a minute after a collapse of 10 s, and with %d new backends, IsOverloaded is %t", added, got)
+		if got := p.IsOverloaded(); got != c.want {
+			t.Errorf("%s: IsOverloaded is %t", name, got)
 		}
 	}
 }

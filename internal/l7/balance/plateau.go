@@ -19,8 +19,9 @@ const (
 	// times its own length, such as 30 s for 500 ms. Up to a load of 98 %, a queue usually drains in that time.
 	drainLatencies = 60
 	// maxAbandoned is the largest share of clients that may give up in a level window. Their timeouts cap the measured
-	// latency, so a growing queue would look level too.
-	maxAbandoned = 0.1
+	// latency, so a growing queue would look level too. With a tenth, a few impatient clients would often exceed the share
+	// by chance.
+	maxAbandoned = 1.0 / 3
 )
 
 // plateau finds the latency that a pool has while every backend gets its turns. It compares the geometric means of
