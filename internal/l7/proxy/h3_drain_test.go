@@ -125,14 +125,20 @@ func TestAnUpgradeWaitsForAnHTTP3ClientThatStalls(t *testing.T) {
 	}
 }
 
-// After drain.timeout, the worker would count as lingering, and could push out an older one that still has work.
+// After drain.timeout, the worker would count as lingering, and could push out an older one that still has work. With a
+// long drain.timeout, it would hold up the upgrade of a package.
 func TestAVanishedHTTP3ClientDoesNotMakeAWorkerLinger(t *testing.T) {
 	testenv.NeedThorough(t, "waits for 16 s")
 	t.Parallel()
-	l := startStallLab(t, true)
-	l.stall(time.Hour)
-	l.upgrade()
-	l.wantDoneWithin(29 * time.Second)
+	for _, timeout := range []time.Duration{15 * time.Second, 2 * time.Minute} {
+		t.Run(timeout.String(), func(t *testing.T) {
+			t.Parallel()
+			l := startStallLab(t, true)
+			l.stall(time.Hour)
+			l.proxy.Drain(time.Now().Add(timeout), time.Now().Add(time.Hour))
+			l.wantDoneWithin(min(timeout, 30*time.Second))
+		})
+	}
 }
 
 func TestAVanishedHTTP3ClientDoesNotDelayAStopUntilItsDeadline(t *testing.T) {

@@ -239,8 +239,8 @@ const (
 	FullPacketH3  = 1200 // bytes
 )
 
-// maxClientWaitH3 limits how long a draining worker waits for a client to close a connection without requests. Browsers
-// never close it, so each upgrade takes this long. With a minute, idle connections would make a worker count as
+// maxClientWaitH3 limits how long a draining worker waits for a client to close a connection without requests. Chromium
+// leaves it open, so most upgrades take this long. With a minute, idle connections would make a worker count as
 // lingering, and the supervisor would evict older workers that still serve downloads.
 const maxClientWaitH3 = 15 * time.Second
 
