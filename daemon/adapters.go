@@ -221,6 +221,7 @@ func pathOptions(c *config.Config) l4.Options {
 	o := l4.Options{
 		Mode: c.Fastpath.Mode, Required: c.Fastpath.Required, Interfaces: c.Fastpath.Interfaces,
 		Pins: c.Fastpath.Pins, Address: c.Node.Address, Clustered: c.Cluster != nil, RunDir: c.Node.RunDir, NATFlows: c.Fastpath.NATFlows,
+		HasWorkers: supervisor.HasWorkers,
 	}
 	if c.Announce.L2 != nil {
 		o.Announce = c.Announce.L2.Interfaces

@@ -69,7 +69,11 @@ type Options struct {
 	Clustered bool
 	// RunDir is a directory on tmpfs that stores the boot ID.
 	RunDir string
-	Log    *slog.Logger // defaults to slog.Default()
+	// HasWorkers reports whether the daemon with another run directory still has workers. If that daemon was the last to
+	// use the pins, Open and Detach then leave them alone. HasWorkers may be nil.
+	HasWorkers func(runDir string) bool
+
+	Log *slog.Logger // defaults to slog.Default()
 	// Note receives events about repairs and about dropped packets (at most one event per minute for each drop reason).
 	// Note may be nil.
 	Note func(lb.Event)
@@ -244,8 +248,11 @@ func (d *Datapath) load() (err error) {
 	if err := p.open(); err != nil {
 		return err
 	}
-	d.pinsLock, err = p.lock()
+	d.pinsLock, err = p.lock(d.options)
 	if err != nil {
+		return err
+	}
+	if err := p.setOwner(d.options.RunDir); err != nil {
 		return err
 	}
 	k, adopted, err := p.load(d.options)
@@ -542,9 +549,9 @@ func (d *Datapath) close() error {
 }
 
 // Detach removes everything that a Datapath with these options left in the kernel: links,
-// maps, VIP routes and sysctls. It fails without a change if an open Datapath uses the same pins.
+// maps, VIP routes and sysctls. It fails without a change if another daemon uses the same pins.
 func Detach(o Options) error {
-	switch lock, err := pinsIn(o.Pins).lock(); {
+	switch lock, err := pinsIn(o.Pins).lock(o); {
 	case err == nil:
 		defer lock.Close()
 	case errors.Is(err, errPinsInUse): // with any other error, such as a missing directory, there may still be routes to remove

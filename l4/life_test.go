@@ -85,20 +85,38 @@ func TestASecondDaemonLeavesThePinsOfTheFirstAlone(t *testing.T) {
 	s.arriveAt(n)
 	s.steer(s.only(n))
 	second := l4.Options{Pins: n.options.Pins, RunDir: t.TempDir(), Replaces: true}
-	s.check(n.ns.Do(func() error {
-		d, err := l4.Open(second)
-		if err != nil {
-			return err
+	wantRefusal := func() {
+		s.check(n.ns.Do(func() error {
+			d, err := l4.Open(second)
+			if err != nil {
+				return err
+			}
+			if r := d.Report(); r.Adopted || !strings.Contains(r.Sockets.Why, "fastpath.pins") {
+				t.Errorf("the second daemon reports %+v", r)
+			}
+			return errors.Join(d.Apply(steering.Steering{}), d.Close())
+		}))
+		if err := n.ns.Do(func() error { return l4.Detach(second) }); err == nil || attached(n) == 0 {
+			t.Errorf("the second daemon has detached the programs of the first: %v", err)
 		}
-		if r := d.Report(); r.Adopted || !strings.Contains(r.Sockets.Why, "fastpath.pins") {
-			t.Errorf("the second daemon reports %+v", r)
-		}
-		return errors.Join(d.Apply(steering.Steering{}), d.Close())
-	}))
-	if err := n.ns.Do(func() error { return l4.Detach(second) }); err == nil || attached(n) == 0 {
-		t.Errorf("the second daemon has detached the programs of the first: %v", err)
+		s.dial(vip4).echo()
 	}
-	s.dial(vip4).echo()
+
+	wantRefusal()
+
+	// The first supervisor crashes or upgrades, and only its workers remain.
+	s.check(n.datapath.Close())
+	second.HasWorkers = func(dir string) bool { return dir == n.options.RunDir }
+	wantRefusal()
+	n.options.HasWorkers = second.HasWorkers
+	n.open()
+	if r := n.datapath.Report(); !r.Adopted {
+		t.Errorf("the first daemon has lost its pins: %+v", r)
+	}
+
+	s.check(n.datapath.Close())
+	second.HasWorkers = func(string) bool { return false }
+	s.check(n.ns.Do(func() error { return l4.Detach(second) }))
 }
 
 func TestADaemonLoadsOnlyTheProgramsThatItCanAttach(t *testing.T) {

@@ -89,7 +89,7 @@ func (p pins) open() error {
 	return nil
 }
 
-// errPinsInUse means that another process holds the lock on the pins.
+// errPinsInUse means that the pins belong to another daemon.
 var errPinsInUse = errors.New("another lbd is using it; stop that lbd, or set a different fastpath.pins")
 
 // A process that has just exited or upgraded may have left the lock to a child, which holds it until it executes its own
@@ -101,7 +101,10 @@ const (
 
 // lock reserves the pins of all layouts until the caller closes the file, exits or executes another binary. Two daemons
 // with the same maps would overwrite each other's listening sockets, so that one would serve the other's clients.
-func (p pins) lock() (*os.File, error) {
+func (p pins) lock(o Options) (*os.File, error) {
+	if other := p.otherOwner(o); other != "" {
+		return nil, fmt.Errorf("%s belongs to run_dir %s: %w", p.base(), other, errPinsInUse)
+	}
 	dir, err := os.Open(p.base())
 	if err != nil {
 		return nil, err
@@ -119,6 +122,37 @@ func (p pins) lock() (*os.File, error) {
 		return nil, fmt.Errorf("lock %s: %w", p.base(), err)
 	}
 	return dir, nil
+}
+
+// ownerLink is a symbolic link among the pins, which points to the run directory of the daemon that uses them. Unlike
+// the lock, it remains while that daemon's supervisor upgrades or has crashed.
+const ownerLink = "owner"
+
+// otherOwner returns the run directory of another daemon whose workers still depend on the pins, or "".
+func (p pins) otherOwner(o Options) string {
+	if o.HasWorkers == nil {
+		return ""
+	}
+	own, _ := filepath.EvalSymlinks(o.RunDir)
+	links, _ := filepath.Glob(filepath.Join(p.base(), "v[0-9]*", ownerLink))
+	for _, link := range links {
+		if dir, err := filepath.EvalSymlinks(link); err == nil && dir != own && o.HasWorkers(dir) {
+			return dir
+		}
+	}
+	return ""
+}
+
+// setOwner points ownerLink to a run directory, or removes the link if runDir is empty.
+func (p pins) setOwner(runDir string) error {
+	link := filepath.Join(p.dir, ownerLink)
+	if err := os.Remove(link); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if runDir == "" {
+		return nil
+	}
+	return os.Symlink(runDir, link)
 }
 
 func onBPFFS(path string) bool {
@@ -239,7 +273,7 @@ func (k *kernel) maps() map[string]*ebpf.Map {
 func (p pins) remove() error {
 	links, _ := filepath.Glob(filepath.Join(p.dir, "link_*"))
 	pinned, _ := filepath.Glob(filepath.Join(p.dir, "map_*"))
-	var errs []error
+	errs := []error{p.setOwner("")}
 	for _, path := range links {
 		errs = append(errs, detachPinned(path))
 	}

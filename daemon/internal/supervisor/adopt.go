@@ -225,6 +225,18 @@ func (sv *Supervisor) killUnusable(path string, why error) error {
 	return errGone
 }
 
+// HasWorkers reports whether any worker that is recorded in the run directory is still running. It contacts no worker,
+// so the caller need not hold the directory's lock.
+func HasWorkers(runDir string) bool {
+	paths, _ := filepath.Glob(filepath.Join(runDir, controlSockets))
+	for _, path := range paths {
+		if r, err := recordOf(path); err == nil && r.Start != "" && startOf(r.PID) == r.Start {
+			return true
+		}
+	}
+	return false
+}
+
 // KillAll kills the workers that a dead supervisor left in the run directory, and returns how many it killed. The
 // caller holds the directory's lock.
 func KillAll(runDir string) (killed int, err error) {

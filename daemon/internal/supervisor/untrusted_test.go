@@ -97,6 +97,9 @@ func TestKillAllFindsAWorkerWithoutItsSocket(t *testing.T) {
 		return
 	}
 	dir, w := abandoned(t, "deaf")
+	if !HasWorkers(dir) {
+		t.Error("HasWorkers misses the worker")
+	}
 	if killed, err := KillAll(dir); killed != 1 || err != nil {
 		t.Fatalf("%d killed, %v", killed, err)
 	}
@@ -130,6 +133,9 @@ func TestALaterProcessWithTheRecordedPIDIsNotKilled(t *testing.T) {
 	r := w.record
 	r.PID = other.Process.Pid
 	new(Supervisor).saveRecord(recordPath(w.socket), r)
+	if HasWorkers(dir) {
+		t.Error("HasWorkers takes the process for a worker")
+	}
 	if killed, err := KillAll(dir); killed != 0 || err != nil {
 		t.Errorf("%d killed, %v", killed, err)
 	}
