@@ -244,13 +244,20 @@ func (s *shuttle) runClient(p *http.Protocols, secure *tls.Config, requests int)
 	if p.HTTP1() {
 		streams = 1
 	}
+	// CloseIdleConnections sometimes skips an HTTP/2 connection just after its last response, so close the socket itself.
+	running, stop := context.WithCancel(context.Background())
+	defer stop()
 	var dials atomic.Int32
 	transport := &http.Transport{Protocols: p, TLSClientConfig: secure, MaxConnsPerHost: 1,
 		DialContext: func(context.Context, string, string) (net.Conn, error) {
 			if dials.Add(1) > 1 {
 				s.fail(errors.New("a client had to reconnect"))
 			}
-			return net.Dial("tcp", addr)
+			conn, err := net.Dial("tcp", addr)
+			if err == nil {
+				context.AfterFunc(running, func() { conn.Close() })
+			}
+			return conn, err
 		}}
 	defer transport.CloseIdleConnections()
 	var work sync.WaitGroup
@@ -289,7 +296,12 @@ func (s *shuttle) play(requests int) error {
 		return err
 	}
 	for _, l := range s.labs {
-		l.await(func() bool { st := l.proxy.Stats(); return st.Connections == 0 && st.Requests == 0 && l.active() == 0 })
+		isIdle := func() bool { st := l.proxy.Stats(); return st.Connections == 0 && st.Requests == 0 && l.active() == 0 }
+		if !poll.Until(patience, time.Millisecond, isIdle) {
+			st := l.proxy.Stats()
+			return fmt.Errorf("after the clients have left, a proxy still counts %d connections, %d requests and %d attempts",
+				st.Connections, st.Requests, l.active())
+		}
 	}
 	return s.checkLog()
 }
